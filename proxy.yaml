@@ -39,9 +39,8 @@ shutdown_delay_ms: 0
 # relaxed: transactions stay atomic and isolated from each other, plain commands may see a part of one.
 isolation: strict
 # Which requests of one connection take effect in the order in which they were sent.
-# transactions: nothing passes a script, a MULTI or a command over shards; messages and pushes follow earlier writes.
 # all: every request, as on one Redis. none: only requests with a common key, as with a cluster client.
-pipeline_order: transactions
+pipeline_order: all
 # Where the reads of relaxed clients go, and those of clients that have sent READONLY: primary, replicas, or the nearest of them.
 read_from: primary
 # A replica answers only if it has all that its primary had so long ago, and all that the client has read or written.

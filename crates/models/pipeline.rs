@@ -14,7 +14,6 @@ mod reads;
 mod routes;
 
 use stateright::{Checker, HasDiscoveries, Model, Property};
-use weft_routing::order::Class;
 use weft_routing::order::components::{Components, Contents};
 use weft_routing::order::profile::{Profile, UnitKind};
 use weft_routing::order::round::{Round, RoundPolicy, Waiting};
@@ -245,13 +244,13 @@ impl Rules {
         let request = &world.requests[number];
         let key = if request.writes() && self.has(Mutant::StrangersCommit) { REQUESTS } else { number };
         match request.kind {
-            Kind::Read(shard) => profile(Class::READ, chained_at(shard), key),
-            Kind::Write(shard) => profile(Class::WRITE, chained_at(shard), key),
+            Kind::Read(shard) => profile(Class::Read, chained_at(shard), key),
+            Kind::Write(shard) => profile(Class::Write, chained_at(shard), key),
             Kind::Strays(shard) => {
-                Profile { is_confined: self.has(Mutant::UnprovenScriptJoins), ..profile(Class::ATOMIC, chained_at(shard), key) }
+                Profile { is_confined: self.has(Mutant::UnprovenScriptJoins), ..profile(Class::Atomic, chained_at(shard), key) }
             }
-            Kind::Transaction if self.has(Mutant::TransactionJoinsLate) => profile(Class::ATOMIC, UnitKind::Split, key),
-            Kind::Transaction => profile(Class::ATOMIC, TWO_PHASE, key),
+            Kind::Transaction if self.has(Mutant::TransactionJoinsLate) => profile(Class::Atomic, UnitKind::Split, key),
+            Kind::Transaction => profile(Class::Atomic, TWO_PHASE, key),
         }
     }
 
@@ -385,15 +384,25 @@ impl Rules {
     }
 }
 
+/// What a request is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Class {
+    Read,
+    Write,
+    /// A script, a MULTI, or a command over several participants.
+    Atomic,
+    Message,
+}
+
 /// The profile of a request with one `key`.
 fn profile(class: Class, unit_kind: UnitKind, key: usize) -> Profile {
     Profile {
-        class,
+        is_plain: class != Class::Atomic,
         unit_kind,
         keys: vec![key as u64].into(),
-        writes: class != Class::READ,
-        is_script: class == Class::ATOMIC && unit_kind.place().is_some(),
-        publishes: class == Class::MESSAGE,
+        writes: class != Class::Read,
+        is_script: class == Class::Atomic && unit_kind.place().is_some(),
+        publishes: class == Class::Message,
         ..Profile::of_messages()
     }
 }
@@ -403,7 +412,7 @@ fn chained_at(shard: usize) -> UnitKind {
 }
 
 fn policy(order: PipelineOrder) -> RoundPolicy {
-    RoundPolicy { order, is_strict: true, group_max: usize::MAX, script_group_max: usize::MAX }
+    RoundPolicy { order, is_strict: true, may_defer_messages: true, group_max: usize::MAX, script_group_max: usize::MAX }
 }
 
 /// The kind of a transaction over both shards.

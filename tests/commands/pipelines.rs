@@ -22,7 +22,7 @@ const FAIL: &str = "redis.call('INCR',KEYS[1])return(redis.call('LPOP',KEYS[1]))
 const FORGE: &str = "redis.call('INCR',KEYS[1])return(({error,assert})[ARGV[2]+0]({err=ARGV[1]..'\\32up'}))";
 const READ: &str = "return(redis.call('GET',KEYS[1]))";
 
-const ORDERS: [&str; 3] = ["transactions", "all", "none"];
+const ORDERS: [&str; 2] = ["all", "none"];
 const OWNER: &str = "1-1-1-1";
 
 fn setup(shards: &Shards, order: &str) -> Setup {
@@ -119,7 +119,7 @@ fn requests_with_steps_of_their_own_keep_the_order_of_their_keys() {
     let expected = run(plain.servers()[0].client());
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::main(), 3);
-        for order in ["transactions", "none"] {
+        for order in ORDERS {
             let weft = setup(&shards, order).start();
             assert_eq!(run(weft.client()), expected, "{mode:?}, {order}");
         }
@@ -129,7 +129,7 @@ fn requests_with_steps_of_their_own_keep_the_order_of_their_keys() {
 #[test]
 fn an_undeclared_key_keeps_its_order_at_a_single_server() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 1);
-    let weft = setup(&shards, "transactions").start();
+    let weft = setup(&shards, "all").start();
     let (mut client, script) = (weft.client(), format!("EVAL {STRAY} 1 own other"));
     client.must_int(&script, 1);
     let replies = pipeline(&mut client, vec![format!("{script}; MULTI; INCR other; EXEC NX nothing"); 8]);
@@ -157,7 +157,7 @@ fn requests_of_each_kind_share_their_round_trips() {
     ];
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::main(), 3);
-        let weft = setup(&shards, "transactions").start();
+        let weft = setup(&shards, "all").start();
         let (mut client, mut direct) = (weft.client(), Vec::from_iter(shards.servers().iter().map(|server| server.client())));
         let mut writes = || direct.iter_mut().map(|shard| statistic(shard, "total_writes_processed")).sum::<u64>();
         for kind in &kinds {
@@ -176,7 +176,7 @@ fn requests_of_each_kind_share_their_round_trips() {
 fn a_script_of_one_key_needs_no_watch_and_no_lock() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::main(), 3);
-        let (weft, server) = (setup(&shards, "transactions").start(), &shards.servers()[1]);
+        let (weft, server) = (setup(&shards, "all").start(), &shards.servers()[1]);
         let (mut client, call) = (weft.client(), format!("EVAL {COUNT} 1 {}", shards.key_on(1, "k")));
         client.must_int(&call, 1);
         let before = [server.calls("watch"), server.calls("mset")];
@@ -191,25 +191,26 @@ fn a_script_of_one_key_needs_no_watch_and_no_lock() {
 fn each_order_lets_pass_what_it_says() {
     let script = format!("EVAL {COUNT} 1 @");
     let queued_script = format!("MULTI; {script}; SELECT 0; EXEC");
-    // The first request waits at a lock. Whether the second passes it, in each of the orders.
+    // The first request waits at a lock. Only with `none` does the second pass it.
     let pairs = [
-        ("SET @ 1", "SET @ 1", [true, false, true]),
-        ("LPUSH @ 1", "LPUSH @ 1", [true, false, true]),
-        ("HSET @ f 1", "LPUSH @ 1", [false, false, true]),
-        (&script, "SET @ 1", [false, false, true]),
-        ("MULTI; INCR @; EXEC", "SET @ 1", [false, false, true]),
-        ("MULTI; INCR @; EXEC", &script, [false, false, true]),
-        ("XREAD STREAMS @ a b c 0 0 0 0", "SET @ 1", [false, false, true]),
-        ("MULTI; SUNIONSTORE @ a b c; EXEC", "SET @ 1", [false, false, true]),
-        (&queued_script, &queued_script, [false, false, true]),
+        ("SET @ 1", "SET @ 1"),
+        ("LPUSH @ 1", "LPUSH @ 1"),
+        ("HSET @ f 1", "LPUSH @ 1"),
+        (&script, "SET @ 1"),
+        ("MULTI; INCR @; EXEC", "SET @ 1"),
+        ("MULTI; INCR @; EXEC", &script),
+        ("XREAD STREAMS @ a b c 0 0 0 0", "SET @ 1"),
+        ("MULTI; SUNIONSTORE @ a b c; EXEC", "SET @ 1"),
+        (&queued_script, &queued_script),
     ];
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::main(), 3);
-        for (column, order) in ORDERS.into_iter().enumerate() {
+        for order in ORDERS {
+            let passes = order == "none";
             let weft = setup(&shards, order).start();
             let [mut client, mut other] = [weft.client(), weft.client()];
             client.must_int(&script.replace('@', order), 1);
-            for (row, (first, second, passes)) in pairs.iter().enumerate() {
+            for (row, (first, second)) in pairs.iter().enumerate() {
                 let keys = keys(&shards, &format!("{order}{row}-"), 8);
                 shards.lock(&keys[0], OWNER, u64::MAX / 2);
                 let before = statistic(&mut other, "lock_waits");
@@ -217,10 +218,10 @@ fn each_order_lets_pass_what_it_says() {
                 let sent = send(&mut client, [first.replace('@', &keys[0])].into_iter().chain(later));
                 eventually(PATIENCE, "the first request waits", || statistic(&mut other, "lock_waits") > before + 8);
                 let mut has_passed = || other.call(&["EXISTS", &keys[1]]) == Reply::Integer(1);
-                if passes[column] {
+                if passes {
                     eventually(PATIENCE, "the second request passes", &mut has_passed);
                 }
-                assert_eq!(has_passed(), passes[column], "{mode:?}, {order}: {first}, then {second}");
+                assert_eq!(has_passed(), passes, "{mode:?}, {order}: {first}, then {second}");
                 shards.unlock(&keys[0], OWNER);
                 assert_eq!((0..sent).map(|_| client.receive()).find(|reply| matches!(reply, Reply::Error(_))), None);
                 assert!(has_passed());
@@ -263,7 +264,7 @@ fn a_refusal_fails_its_own_request_only() {
 #[test]
 fn a_shard_that_has_just_frozen_or_died_fails_no_request_of_another() {
     let mut shards = Shards::start(Mode::Static, Flavor::main(), 3);
-    let weft = setup(&shards, "transactions").start();
+    let weft = setup(&shards, "all").start();
     let (mut client, keys) = (weft.client(), keys(&shards, "k", 12));
     pipeline(&mut client, counts(&keys));
     shards.server(2).process().pause();
@@ -281,7 +282,7 @@ fn a_shard_that_has_just_frozen_or_died_fails_no_request_of_another() {
 fn a_release_that_a_shard_leaves_unanswered_holds_up_no_later_request() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 3);
     let proxy = FaultProxy::start(shards.servers()[2].address());
-    let weft = setup(&shards, "transactions").through(&proxy, &shards.servers()[2]).set("upstream.reply_timeout_ms", 60_000).start();
+    let weft = setup(&shards, "all").through(&proxy, &shards.servers()[2]).set("upstream.reply_timeout_ms", 60_000).start();
     let (mut client, keys) = (weft.client(), keys(&shards, "k", 12));
     // The shard has the script before one of its connections stalls.
     (0..2).for_each(|_| client.must_nil(&format!("EVAL_RO {READ} 1 {}", keys[2])));
@@ -296,7 +297,7 @@ fn a_release_that_a_shard_leaves_unanswered_holds_up_no_later_request() {
 #[test]
 fn pipelines_of_several_wefts_share_a_popular_key() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 3);
-    let wefts = [(); 3].map(|()| Administered::with(setup(&shards, "transactions")));
+    let wefts = [(); 3].map(|()| Administered::with(setup(&shards, "all")));
     let mut turns = 0;
     // After a group has failed to get its locks, pipelines go without any for up to a few seconds.
     eventually(PATIENCE, "a pipeline holds its keys", || {
@@ -323,7 +324,7 @@ fn pipelines_of_several_wefts_share_a_popular_key() {
 #[test]
 fn commands_about_the_connection_keep_their_place_and_a_client_may_leave_at_once() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 3);
-    let weft = setup(&shards, "transactions").start();
+    let weft = setup(&shards, "all").start();
     let (mut client, keys) = (weft.client(), keys(&shards, "k", 6));
     pipeline(&mut client, counts(&keys));
     let between = ["SELECT 1".to_owned(), format!("WATCH {}", keys[0]), "MULTI; PING; EXEC; SELECT 0".to_owned()];
@@ -338,7 +339,7 @@ fn commands_about_the_connection_keep_their_place_and_a_client_may_leave_at_once
 fn commands_behind_one_that_meets_a_lock_still_share_their_round_trips() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::main(), 3);
-        let (weft, keys) = (setup(&shards, "transactions").start(), keys(&shards, "k", 2));
+        let (weft, keys) = (setup(&shards, "all").start(), keys(&shards, "k", 2));
         let ([mut client, mut other], mut direct) = ([weft.client(), weft.client()], shards.servers()[0].client());
         for (command, count) in [("INCR", 1), ("GET", 0)] {
             // Chores of weft's own may fall into any try.
@@ -364,7 +365,7 @@ fn commands_behind_one_that_meets_a_lock_still_share_their_round_trips() {
 fn large_reads_behind_a_lock_are_not_fetched_over_and_over_and_free_their_memory() {
     const SIZE: u64 = 2 << 20;
     let shards = Shards::start(Mode::Static, Flavor::main(), 2);
-    let weft = setup(&shards, "transactions").within(256 << 20).start();
+    let weft = setup(&shards, "all").within(256 << 20).start();
     let ([locked, large], value) = (["locked", "large"].map(|name| shards.key_on(0, name)), "v".repeat(SIZE as usize));
     let ([mut client, mut other], mut direct) = ([weft.client(), weft.client()], shards.servers()[0].client());
     direct.must_ok(&["SET", &large, &value]);
@@ -384,7 +385,7 @@ fn large_reads_behind_a_lock_are_not_fetched_over_and_over_and_free_their_memory
 #[test]
 fn commands_that_are_sent_again_wait_for_no_lock_of_a_later_one() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 2);
-    let admin = Administered::with(setup(&shards, "transactions"));
+    let admin = Administered::with(setup(&shards, "all"));
     let [first, free, last] = ["first", "free", "last"].map(|name| shards.key_on(0, name));
     let [mut client, mut other] = [admin.weft.client(), admin.weft.client()];
     for (key, owner) in [(&first, OWNER), (&last, "2-2-2-2")] {
@@ -403,7 +404,7 @@ fn commands_that_are_sent_again_wait_for_no_lock_of_a_later_one() {
 #[test]
 fn a_message_behind_a_read_that_meets_a_lock_is_published_once() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 2);
-    let (weft, key) = (setup(&shards, "transactions").start(), shards.key_on(0, "k"));
+    let (weft, key) = (setup(&shards, "all").start(), shards.key_on(0, "k"));
     let [mut client, mut other] = [weft.client(), weft.client()];
     shards.lock(&key, OWNER, u64::MAX / 2);
     client.must_int("PUBLISH news first", 0);
@@ -418,7 +419,7 @@ fn a_message_behind_a_read_that_meets_a_lock_is_published_once() {
 fn requests_between_scripts_over_shards_run_as_they_are_and_one_kill_ends_a_script() {
     const SPIN: &str = "while(ARGV[1])do(tostring)(1)end";
     let shards = Shards::start_with(Mode::Static, Flavor::main(), 3, &["--busy-reply-threshold", "50"]);
-    let weft = setup(&shards, "transactions").start();
+    let weft = setup(&shards, "all").start();
     let ([mut client, mut other], keys) = ([weft.client(), weft.client()], keys(&shards, "k", 6));
     let [first, second] = [0, 1].map(|at| format!("EVAL {MOVE} 2 {} {}", keys[at], keys[at + 1]));
     let spin = format!("EVAL {SPIN} 1 {}", keys[4]);
@@ -434,7 +435,7 @@ fn requests_between_scripts_over_shards_run_as_they_are_and_one_kill_ends_a_scri
 #[test]
 fn a_large_value_is_gone_when_the_script_that_deleted_it_has_failed() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 2);
-    let weft = setup(&shards, "transactions").start();
+    let weft = setup(&shards, "all").start();
     let mut client = weft.client();
     // The second call goes in a chain.
     for _ in 0..2 {
@@ -447,7 +448,7 @@ fn a_large_value_is_gone_when_the_script_that_deleted_it_has_failed() {
 #[test]
 fn publish_counts_each_subscriber_of_another_weft() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 2);
-    let [one, other] = [(); 2].map(|()| setup(&shards, "transactions").start());
+    let [one, other] = [(); 2].map(|()| setup(&shards, "all").start());
     let (mut publisher, mut subscribers) = (one.client(), Vec::new());
     for count in 1..=20 {
         for (subscribe, publish) in [("SUBSCRIBE news", "PUBLISH news x"), ("SSUBSCRIBE news", "SPUBLISH news x")] {
@@ -461,7 +462,7 @@ fn publish_counts_each_subscriber_of_another_weft() {
 #[test]
 fn a_script_that_has_run_exists_after_any_flush() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 2);
-    let [one, other] = [(); 2].map(|()| setup(&shards, "transactions").start());
+    let [one, other] = [(); 2].map(|()| setup(&shards, "all").start());
     let (mut client, digest) = (one.client(), sha1_smol::Sha1::from(COUNT).digest().to_string());
     for (flush, count) in [("FLUSHALL", 1), ("FLUSHALL", 1), ("FLUSHDB", 1), ("SCRIPT FLUSH", 2)] {
         other.client().must_ok(flush);

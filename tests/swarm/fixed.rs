@@ -94,7 +94,7 @@ fn the_writes_of_clients_that_leave_apply() {
 
 #[test]
 fn the_replies_to_split_writes_are_true() {
-    for features in ["Splits,ShardRestarted", "Splits,Cluster,OrderAll,Cut"] {
+    for features in ["Splits,ShardRestarted", "Splits,Cluster,Cut"] {
         let tally = must_hold(&World::named(1, features), Length::Usual);
         assert!(tally.of(Count::AcrossShards) > 0, "no write succeeds\n{tally}");
     }
@@ -114,7 +114,7 @@ fn a_history_goes_through_a_migration_without_an_error() {
 #[test]
 fn pipelines_keep_the_order_of_each_setting() {
     let mut tally = Tally::default();
-    for features in ["Delay", "OrderAll,Cluster,Delay", "OrderNone"] {
+    for features in ["Delay", "Cluster,Delay", "OrderNone"] {
         tally.add(must_hold(&World::named(1, &format!("InFlight,SeveralWefts,{features}")), Length::Usual));
     }
     assert!(tally.of(Count::Heard) > 0, "no message is judged\n{tally}");
@@ -123,7 +123,6 @@ fn pipelines_keep_the_order_of_each_setting() {
 /// Checks the test itself: it finds requests that pass each other.
 #[test]
 fn a_weft_that_keeps_less_order_is_noticed() {
-    must_be_unexplained("Disorder,InFlight,SeveralWefts,Delay,OrderAll");
     must_be_unexplained("Disorder,InFlight,SeveralWefts,Delay");
 }
 

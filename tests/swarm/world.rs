@@ -63,8 +63,6 @@ pub(crate) enum Feature {
     TinyTimeouts,
     /// `isolation: relaxed`, which no seed draws.
     Relaxed,
-    /// `pipeline_order: all`.
-    OrderAll,
     /// `pipeline_order: none`.
     OrderNone,
     /// The wefts have `pipeline_order: none`, whatever the checks demand. No seed draws it.
@@ -156,7 +154,6 @@ pub(crate) enum Event {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Order {
     None,
-    Transactions,
     All,
 }
 
@@ -246,11 +243,7 @@ impl World {
     }
 
     pub(crate) fn order(&self) -> Order {
-        match () {
-            () if self.has(OrderAll) => Order::All,
-            () if self.has(OrderNone) => Order::None,
-            () => Order::Transactions,
-        }
+        if self.has(OrderNone) { Order::None } else { Order::All }
     }
 
     /// The server of each shard. Redis 8 and Valkey form no cluster together.
@@ -362,7 +355,7 @@ const CHANCES: &[(Feature, u8)] = &[
     (Cluster, 55), (OneShard, 8), (Redis8, 30), (Valkey, 30), (Mixed, 15), (Replicas, 18), (Sentinel, 35), (Name, 50), (WaitReplicas, 30),
     (Eviction, 10), (MissingRight, 15), (Elections, 50), (Stampedes, 15),
     (SeveralWefts, 70), (Earlier, 15), (Forced, 55), (Eager, 10), (OneWorker, 40), (Roving, 15), (EagerMap, 45), (TinyLimits, 15), (TinyTimeouts, 12),
-    (EagerSweeper, 10), (Relaxed, 0), (NoWait, 0), (OrderAll, 30), (OrderNone, 30), (Disorder, 0),
+    (EagerSweeper, 10), (Relaxed, 0), (NoWait, 0), (OrderNone, 30), (Disorder, 0),
     (Histories, 10), (Teams, 30), (Crowd, 30), (Resp3, 25), (SecondDatabase, 15), (Pipelines, 45), (Transactions, 70), (Watches, 60),
     (Scripts, 40), (Blocking, 40), (ShortLives, 25), (LargeValues, 12), (ManyKeys, 15), (OddBytes, 20), (SharedSlots, 30), (Keyspace, 30),
     (Congestion, 12), (Keyless, 15), (NewCommands, 25), (Excerpts, 30), (InFlight, 50), (Seekers, 8), (Conditions, 45),
@@ -407,8 +400,7 @@ const NOT_WITH_NETWORK: &[Feature] = &[
 ];
 
 /// All that a world with [`Fates`] can have. It brings its own requests and faults, and two of its shards stay healthy.
-const WITH_FATES: &[Feature] =
-    &[Fates, Cluster, Redis8, Valkey, Mixed, SeveralWefts, Forced, Eager, OneWorker, EagerMap, OrderAll, OrderNone];
+const WITH_FATES: &[Feature] = &[Fates, Cluster, Redis8, Valkey, Mixed, SeveralWefts, Forced, Eager, OneWorker, EagerMap, OrderNone];
 
 /// Each feature on the left rules out those on its right.
 #[rustfmt::skip]
@@ -438,7 +430,6 @@ const EXCLUDES: &[(Feature, &[Feature])] = &[
     (OneShard, &[Mixed, Histories]),
     (Valkey, &[Redis8]),
     (Sentinel, &[Name]),
-    (OrderAll, &[OrderNone]),
     // Histories have commands of their own, and their checkers know no refusals.
     (Histories, &[
         Mixed, Eviction, MissingRight, TinyLimits, TinyTimeouts, Teams, Crowd, Resp3, SecondDatabase, Pipelines, Transactions, Watches,

@@ -71,7 +71,7 @@ fn any_transaction_with_conditions_is_answered_as_by_one_server() {
         "MSETNX k@ # k@ #; SUNION s@ s@",
     ];
     let (server, mut rng) = (Server::start(Flavor::main(), &[]), Rng::with_seed(63));
-    for (mode, order) in [(Mode::Static, "transactions"), (Mode::Cluster, "transactions"), (Mode::Cluster, "none")] {
+    for (mode, order) in [(Mode::Static, "all"), (Mode::Cluster, "all"), (Mode::Cluster, "none")] {
         let (shards, mut judge) = (Shards::start(mode, Flavor::main(), 3), server.client());
         let weft = Weft::setup(&shards).set("pipeline_order", order).start();
         judge.must_ok("FLUSHALL");

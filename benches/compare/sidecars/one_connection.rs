@@ -60,7 +60,7 @@ fn is_measured((target, order): Column, work: &Work, is_pipelined: bool) -> bool
     match target {
         Target::Twemproxy => work.suits_peers(),
         Target::Envoy => is_pipelined && work.suits_peers(),
-        Target::WeftStrict => is_pipelined || order == Some("transactions"),
+        Target::WeftStrict => is_pipelined || order == Some("all"),
         _ => target.serves(false),
     }
 }
@@ -135,12 +135,11 @@ const MANY_KEYS: u32 = 100_000;
 /// With so few, two in three do.
 const FEW_KEYS: u32 = 2_000;
 
-const COLUMNS: [Column; 7] = [
+const COLUMNS: [Column; 6] = [
     (Target::Direct, None),
     (Target::Twemproxy, None),
     (Target::Envoy, None),
     (Target::Earlier, None),
-    (Target::WeftStrict, Some("transactions")),
     (Target::WeftStrict, Some("all")),
     (Target::WeftStrict, Some("none")),
 ];

@@ -60,7 +60,7 @@ impl Shards {
         }
         let distant = addresses.iter().copied().map(relay::start).collect::<io::Result<_>>()?;
         let shards = Self { servers, distant, is_cluster, placement: Placement::default(), directory };
-        let weft = shards.start_weft(&addresses, "transactions", None)?;
+        let weft = shards.start_weft(&addresses, "all", None)?;
         keyspace::fill(&mut Client::connect(weft.server.address())?, KEYS, VALUE_BYTES)?;
         Ok(Self { placement: Placement::learn(&mut shards.connect()?, KEYS)?, ..shards })
     }

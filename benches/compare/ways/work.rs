@@ -150,7 +150,7 @@ fn work(title: &'static str, hops: &[&[Step]], draw: Draw) -> Work {
     Work {
         title,
         is_cluster: false,
-        order: "transactions",
+        order: "all",
         operation: Operation::new(hops, draw),
         mixed: Vec::new(),
         wefts: 1,

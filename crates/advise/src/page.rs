@@ -175,7 +175,7 @@ fn title(advice: &Advice) -> String {
     if advice.split {
         "Split commands of several keys, since these keys look like a cache".to_owned()
     } else if advice.unordered {
-        "Let pipelined requests overtake each other, by pipeline_order: none".to_owned()
+        "Give up the order of pipelined requests for different keys, by pipeline_order: none".to_owned()
     } else if advice.hash_tags.is_empty() {
         format!("Keep keys together by the rule {}", advice.affinity.join(" and "))
     } else {

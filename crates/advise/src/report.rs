@@ -6,7 +6,6 @@ use serde::Serialize;
 use weft_routing::slot_map::Mode;
 use weft_settings::affinity::yaml;
 
-use crate::call::Kind;
 use crate::caveats::notes;
 use crate::cost::{Cpu, MEASURED_SHARDS};
 use crate::crowding::Crowding;
@@ -178,7 +177,7 @@ impl Report {
             verdict,
             memory,
             shapes: shapes(&workload, &uncured),
-            differences: refused.into_iter().chain(traffic.differences.list(mode)).chain(pipelines(&workload)).collect(),
+            differences: refused.into_iter().chain(traffic.differences.list(mode)).collect(),
             config: config(&cures, &cure.plan),
             next_steps: Vec::new(),
             cures,
@@ -305,13 +304,6 @@ fn shapes(workload: &Workload<'_>, forecast: &Forecast<'_>) -> Vec<Shape> {
         cpu_share: alike.total.sharded.sidecars / forecast.total.sharded.sidecars.max(f64::MIN_POSITIVE),
     };
     all.into_iter().map(shape).collect()
-}
-
-fn pipelines(workload: &Workload<'_>) -> Option<Difference> {
-    let plain_writes = workload.calls.iter().filter(|sampled| sampled.call.kind == Kind::Write && !sampled.call.is_transaction);
-    let calls: f64 = plain_writes.filter(|sampled| sampled.call.burst.calls > 1).map(|sampled| sampled.weight).sum();
-    let reason = "those for different shards may take effect out of order, unless pipeline_order is all";
-    (calls > 0.0).then(|| Difference { commands: vec!["pipelined writes".to_owned()], calls: calls as u64, refused: false, reason })
 }
 
 fn config(cures: &[Advice], plan: &Plan) -> Vec<String> {

@@ -7,15 +7,15 @@
 //! commands at one participant, and `crates/models/key_order.rs` that on common keys.
 
 use stateright::{Checker, HasDiscoveries, Model, Property};
-use weft_routing::order::lane::Lane;
+use weft_routing::order::lane::{Destination, Lane};
 use weft_routing::order::profile::{Profile, UnitKind};
 use weft_routing::order::retry::{Retry, RetrySteps};
 use weft_routing::order::round::{Round, Waiting};
 use weft_routing::order::route::{Kind, Obstacle, Route, Situation};
-use weft_routing::order::{Class, Jobs, Pipeline};
+use weft_routing::order::{Jobs, Pipeline};
 use weft_settings::config::PipelineOrder;
 
-use super::{TWO_PHASE, chained_at, policy, profile};
+use super::{Class, TWO_PHASE, chained_at, policy, profile};
 
 /// A duty of the session that is left out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,14 +83,22 @@ enum Act {
 impl Request {
     fn kind(self) -> Kind {
         match (self.class, self.shard) {
-            (Class::ATOMIC, Some(_)) => Kind::Atomic,
-            (Class::ATOMIC, None) => Kind::CrossShard,
-            (class, _) => Kind::Plain(class),
+            (Class::Atomic, Some(_)) => Kind::Atomic,
+            (Class::Atomic, None) => Kind::CrossShard,
+            _ => Kind::Plain,
+        }
+    }
+
+    fn destination(self) -> Destination {
+        match (self.class, self.shard.and_then(|shard| chained_at(shard).place())) {
+            (Class::Read | Class::Write, Some(place)) => Destination::Participant(place),
+            (Class::Message, _) => Destination::Channel,
+            _ => Destination::Own,
         }
     }
 
     fn profile(self, number: usize) -> Profile {
-        let unit_kind = if self.class == Class::MESSAGE { UnitKind::Message } else { self.shard.map_or(TWO_PHASE, chained_at) };
+        let unit_kind = if self.class == Class::Message { UnitKind::Message } else { self.shard.map_or(TWO_PHASE, chained_at) };
         profile(self.class, unit_kind, number)
     }
 }
@@ -100,7 +108,7 @@ impl World {
         (0..self.requests.len()).filter(|number| is_wanted(self.requests[*number].stage)).collect()
     }
 
-    fn classes(&self, is_wanted: impl Fn(Stage) -> bool) -> Class {
+    fn classes(&self, is_wanted: impl Fn(Stage) -> bool) -> Vec<Class> {
         self.requests.iter().filter(|request| is_wanted(request.stage)).map(|request| request.class).collect()
     }
 
@@ -114,7 +122,7 @@ impl World {
         match (running.is_empty(), waiting.is_empty()) {
             (true, true) => Jobs::None,
             (true, false) => Jobs::Waiting,
-            (false, _) => Jobs::Running(running | waiting),
+            (false, _) => Jobs::Running { are_plain: !running.contains(&Class::Atomic) && !waiting.contains(&Class::Atomic) },
         }
     }
 }
@@ -124,21 +132,16 @@ impl Rules {
         self.mutant == Some(mutant)
     }
 
-    /// The promise of `docs/use/pipelines.md`, written without the code that keeps it.
-    fn must_follow(&self, earlier: Class, later: Class) -> bool {
-        match (self.order, earlier, later) {
-            // Their common connection keeps messages in order.
-            (_, Class::MESSAGE, Class::MESSAGE) | (PipelineOrder::None, ..) => false,
-            (PipelineOrder::All, ..) | (_, Class::ATOMIC, _) | (_, _, Class::ATOMIC) => true,
-            (_, Class::WRITE | Class::PUSH, Class::MESSAGE) | (_, Class::WRITE, Class::PUSH) => true,
-            _ => false,
-        }
+    /// The promise of `docs/use/pipelines.md`. The direct route keeps the order of the plain commands of one shard, and that of messages.
+    fn must_follow(&self, earlier: Request, later: Request) -> bool {
+        let are_direct = [earlier, later].iter().all(|request| matches!(request.stage, Stage::Direct | Stage::Retry));
+        let are_plain = earlier.class != Class::Atomic && later.class != Class::Atomic;
+        self.order == PipelineOrder::All && !(are_direct && are_plain && earlier.shard == later.shard)
     }
 
     fn apply(&self, world: &mut World, number: usize) {
-        let class = world.requests[number].class;
         let mut unapplied = world.requests[..number].iter().filter(|earlier| earlier.stage != Stage::Done);
-        world.is_out_of_order |= unapplied.any(|earlier| self.must_follow(earlier.class, class));
+        world.is_out_of_order |= unapplied.any(|earlier| self.must_follow(*earlier, world.requests[number]));
         world.requests[number].stage = Stage::Done;
     }
 
@@ -151,14 +154,13 @@ impl Rules {
             is_idle: world.requests[..number].iter().all(|earlier| earlier.stage == Stage::Done),
             has_more_input,
             has_direct: !direct.is_empty(),
-            has_direct_write: direct.intersects(Class::WRITE | Class::PUSH | Class::ATOMIC),
-            has_direct_script: direct.contains(Class::ATOMIC),
+            has_direct_script: direct.contains(&Class::Atomic),
             jobs: world.jobs(),
         };
         let mut situation =
             Situation { kind: request.kind(), obstacle: None, pipeline, is_tracked: false, reads_replicas: false, is_backing_off: false };
         if situation.route() == Route::Direct {
-            let may_send = world.lane.is_open_to(request.class) || world.lane.enter(request.class, pipeline);
+            let may_send = world.lane.enter(request.destination(), pipeline);
             if !may_send && !self.has(Mutant::NoLane) {
                 situation.obstacle = Some(Obstacle::Order);
             }
@@ -168,7 +170,7 @@ impl Rules {
             Route::Scheduled => {
                 world.requests[number].stage = Stage::Job;
                 if !self.has(Mutant::LaneStaysOpen) {
-                    world.lane = Lane::CLOSED;
+                    world.lane.close();
                 }
             }
             Route::Exclusive => self.apply(world, number),
@@ -231,9 +233,9 @@ impl Model for Rules {
 
     fn init_states(&self) -> Vec<World> {
         let request = |class, shard| Request { class, shard, stage: Stage::Unread };
-        let mut kinds = vec![request(Class::ATOMIC, None), request(Class::MESSAGE, None)];
+        let mut kinds = vec![request(Class::Atomic, None), request(Class::Message, None)];
         for shard in 0..2 {
-            kinds.extend([Class::READ, Class::WRITE, Class::PUSH, Class::ATOMIC].map(|class| request(class, Some(shard))));
+            kinds.extend([Class::Read, Class::Write, Class::Atomic].map(|class| request(class, Some(shard))));
         }
         let mut worlds = Vec::new();
         // The shards are alike, so the first request needs only one of them.
@@ -300,7 +302,7 @@ const ORDER: &str = "no request takes effect before one that it must follow";
 
 #[test]
 fn every_route_keeps_the_promised_order() {
-    for order in [PipelineOrder::Transactions, PipelineOrder::All, PipelineOrder::None] {
+    for order in [PipelineOrder::All, PipelineOrder::None] {
         Rules { order, mutant: None }.checker().spawn_bfs().join().assert_properties();
     }
 }
@@ -309,7 +311,7 @@ fn every_route_keeps_the_promised_order() {
 fn each_rule_is_needed() {
     use Mutant::*;
     for mutant in [NoLane, LaneStaysOpen, StartsBeforeRetries, RoundBeforeReplies, RoundBeforeRetries] {
-        let rules = Rules { order: PipelineOrder::Transactions, mutant: Some(mutant) };
+        let rules = Rules { order: PipelineOrder::All, mutant: Some(mutant) };
         let checker = rules.checker().finish_when(HasDiscoveries::AnyOf([ORDER].into()));
         assert!(checker.spawn_bfs().join().discovery(ORDER).is_some(), "{mutant:?}");
     }

@@ -1,7 +1,7 @@
 //! Hot path: the rules that keep the requests of one connection in order (pure).
 //!
-//! Requests with a common key always keep their order, and so do messages among themselves. Beyond that, `pipeline_order` decides by the
-//! [`Class`] of both. The session applies these rules, and so does the model in `crates/models/pipeline.rs`.
+//! By default all requests take effect in their order. With `pipeline_order: none` only those with a common key do, and messages among
+//! themselves. The session applies these rules, and so does the model in `crates/models/pipeline.rs`.
 //!
 //! | module | decides |
 //! |---|---|
@@ -18,51 +18,7 @@ pub mod retry;
 pub mod round;
 pub mod route;
 
-use weft_redis::command::{Categories, CommandSpec};
 use weft_settings::config::PipelineOrder;
-
-bitflags::bitflags! {
-    /// The kind of a request, or a set of kinds.
-    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-    pub struct Class: u8 {
-        /// A plain command of one participant that changes nothing.
-        const READ = 1;
-        /// A plain write of one participant that cannot wake a blocked client.
-        const WRITE = 1 << 1;
-        /// One that can.
-        const PUSH = 1 << 2;
-        /// A script, a MULTI, or a command over several participants.
-        const ATOMIC = 1 << 3;
-        /// PUBLISH and SPUBLISH.
-        const MESSAGE = 1 << 4;
-    }
-}
-
-impl Class {
-    /// The class of a plain command of one participant.
-    #[inline(always)]
-    pub fn of(spec: &CommandSpec, writes: bool) -> Self {
-        match writes {
-            false => Self::READ,
-            true if spec.own_categories.intersects(WAITED_FOR) && may_create_queue(spec.name) => Self::PUSH,
-            true => Self::WRITE,
-        }
-    }
-
-    /// The classes of later requests that take effect after one of this class, whatever their keys.
-    #[inline(always)]
-    pub fn followers(self, order: PipelineOrder) -> Self {
-        match (order, self) {
-            (PipelineOrder::None, _) => Self::empty(),
-            // Messages keep their order among themselves by sharing a connection.
-            (PipelineOrder::All, Self::MESSAGE) => Self::MESSAGE.complement(),
-            (PipelineOrder::Transactions, Self::READ | Self::MESSAGE) => Self::ATOMIC,
-            (PipelineOrder::Transactions, Self::PUSH) => Self::ATOMIC.union(Self::MESSAGE),
-            (PipelineOrder::Transactions, Self::WRITE) => Self::ATOMIC.union(Self::MESSAGE).union(Self::PUSH),
-            (PipelineOrder::Transactions | PipelineOrder::All, _) => Self::all(),
-        }
-    }
-}
 
 /// What a client has sent before and behind the request that is about to start.
 #[derive(Clone, Copy, Debug)]
@@ -75,8 +31,6 @@ pub struct Pipeline {
     pub has_more_input: bool,
     /// Direct requests are in flight.
     pub has_direct: bool,
-    /// One of them may write.
-    pub has_direct_write: bool,
     /// One of them is a script.
     pub has_direct_script: bool,
     /// What the scheduler has.
@@ -90,8 +44,11 @@ pub enum Jobs {
     None,
     /// None of them is running.
     Waiting,
-    /// Some are running. The set has the classes of all jobs.
-    Running(Class),
+    /// Some are running.
+    Running {
+        /// All jobs are plain commands of one participant, or messages.
+        are_plain: bool,
+    },
 }
 
 impl Pipeline {
@@ -101,13 +58,3 @@ impl Pipeline {
         self.is_idle && !self.has_more_input
     }
 }
-
-/// Whether the write `name` can create a list or a sorted set, or give a stream's readers more to read.
-fn may_create_queue(name: &str) -> bool {
-    matches!(name, "lpush" | "rpush" | "zadd" | "xadd" | "zincrby" | "geoadd" | "lmove" | "rpoplpush" | "xgroup|setid")
-        || matches!(name, "rename" | "renamenx" | "copy" | "sort" | "georadius" | "georadiusbymember")
-        || name.ends_with("store")
-}
-
-const WAITED_FOR: Categories =
-    Categories::LIST.union(Categories::SORTEDSET).union(Categories::STREAM).union(Categories::GEO).union(Categories::KEYSPACE);

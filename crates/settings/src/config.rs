@@ -102,7 +102,7 @@ impl Config {
             hand_over: None,
             shutdown_delay: Duration::ZERO,
             isolation: Isolation::Strict,
-            pipeline_order: PipelineOrder::Transactions,
+            pipeline_order: PipelineOrder::All,
             replicas: ReplicaConfig::default(),
             topology,
             upstream: UpstreamConfig::default(),
@@ -273,8 +273,6 @@ pub enum Isolation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum PipelineOrder {
-    /// Nothing passes a script, a MULTI or a command over shards. Messages and pushes follow earlier writes.
-    Transactions,
     /// All, as at one server.
     All,
     /// No others, as with a cluster's client.

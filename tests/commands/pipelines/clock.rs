@@ -26,7 +26,7 @@ fn distinct_times(replies: &[Reply]) -> usize {
 #[test]
 fn scripts_of_different_clients_read_different_times() {
     let shards = Shards::fixed(Flavor::Redis8, 2);
-    let mut weft = setup(&shards, "transactions").start();
+    let mut weft = setup(&shards, "all").start();
     let mut clients = Vec::from_iter((0..CALL_COUNT).map(|_| weft.client()));
     for call in CALLS {
         for client in &mut clients {

@@ -136,7 +136,7 @@ fn a_line_break_in_a_reply_cannot_answer_the_next_request() {
 #[test]
 fn a_replica_runs_no_script_even_if_that_would_only_read() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 2);
-    let weft = Administered::with(setup(&shards, "transactions").set("transactions.lock_wait_timeout_ms", 500));
+    let weft = Administered::with(setup(&shards, "all").set("transactions.lock_wait_timeout_ms", 500));
     let mut client = weft.weft.client();
     let call = format!("EVAL return(redis.call('STRLEN',KEYS[1])) 1 {}", shards.key_on(1, "k"));
     eventually(PATIENCE, "the script takes the direct route", || {
@@ -155,7 +155,7 @@ fn a_replica_runs_no_script_even_if_that_would_only_read() {
 #[test]
 fn a_killed_script_names_its_own_line() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 2);
-    let weft = setup(&shards, "transactions").start();
+    let weft = setup(&shards, "all").start();
     let mut server = shards.servers()[1].client();
     server.must_ok("CONFIG SET busy-reply-threshold 10");
     let mut client = weft.client();

@@ -18,7 +18,7 @@ fn transactions_of_one_key_need_no_other_shard() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 3);
     for (number, shape) in ["MULTI; APPEND @ mark; PTTL @; EXEC", "MULTI; APPEND @ mark; TTL @; EXEC IFNE @ other"].iter().enumerate() {
         let proxy = FaultProxy::start(shards.servers()[2].address());
-        let weft = setup(&shards, "transactions").through(&proxy, &shards.servers()[2]).set("upstream.reply_timeout_ms", 60_000).start();
+        let weft = setup(&shards, "all").through(&proxy, &shards.servers()[2]).set("upstream.reply_timeout_ms", 60_000).start();
         let mut client = weft.client();
         let requests = Vec::from_iter(keys(&shards, &format!("k{number}-"), 9).iter().map(|key| shape.replace('@', key)));
         pipeline(&mut client, requests.clone());
@@ -36,7 +36,7 @@ fn transactions_of_one_key_need_no_other_shard() {
 fn slow_scripts_share_no_time_out() {
     const SLOW: &str = "for _ = 1, ARGV[1] do end return redis.call('INCR', KEYS[1])";
     let shards = Shards::start(Mode::Static, Flavor::main(), 2);
-    let weft = setup(&shards, "transactions").start();
+    let weft = setup(&shards, "all").start();
     let mut client = weft.client();
     let digest = client.call(&["SCRIPT", "LOAD", SLOW]).text().unwrap();
     let key = shards.key_on(0, "k");
@@ -53,7 +53,7 @@ fn slow_scripts_share_no_time_out() {
 fn no_large_job_is_lost_with_the_replies_of_others() {
     const SCRIPT: &str = "EVAL return(redis.call('LPOP',KEYS[1])) 1 jobs";
     let shards = Shards::start(Mode::Static, Flavor::main(), 1);
-    let weft = setup(&shards, "transactions").within(256 << 20).start();
+    let weft = setup(&shards, "all").within(256 << 20).start();
     let mut direct = shards.servers()[0].client();
     for (pop, empty_polls) in [(SCRIPT, 1), (SCRIPT, 64), ("MULTI; LPOP jobs; EXEC", 64)] {
         let mut client = weft.client();
@@ -94,7 +94,7 @@ fn no_write_loses_its_reply_to_reads_that_have_grown() {
 #[test]
 fn large_jobs_of_many_shards_wait_until_the_client_has_read_earlier_ones() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 3);
-    let weft = setup(&shards, "transactions").within(256 << 20).start();
+    let weft = setup(&shards, "all").within(256 << 20).start();
     let mut client = weft.client();
     let keys = keys(&shards, "job", 128);
     let takes = Vec::from_iter(keys.iter().map(|key| format!("EVAL return(redis.call('GETDEL',KEYS[1])) 1 {key}")));
@@ -113,7 +113,7 @@ fn large_jobs_of_many_shards_wait_until_the_client_has_read_earlier_ones() {
 fn large_replies_of_quick_shards_leave_room_for_those_of_a_distant_one() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 3);
     let proxy = FaultProxy::start(shards.servers()[0].address());
-    let weft = setup(&shards, "transactions").through(&proxy, &shards.servers()[0]).within(256 << 20).start();
+    let weft = setup(&shards, "all").through(&proxy, &shards.servers()[0]).within(256 << 20).start();
     let mut client = weft.client();
     let keys = keys(&shards, "job", 96);
     let takes = Vec::from_iter(keys.iter().map(|key| format!("EVAL return(redis.call('GETDEL',KEYS[1])) 1 {key}")));
@@ -132,7 +132,7 @@ fn large_replies_of_quick_shards_leave_room_for_those_of_a_distant_one() {
 #[test]
 fn no_record_keeps_what_another_request_has_read() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 3);
-    let weft = setup(&shards, "transactions").start();
+    let weft = setup(&shards, "all").start();
     let mut client = weft.client();
     let keys = keys(&shards, "k", 3);
     client.must_ok(&["SET", &keys[0], &"x".repeat(8000)]);
@@ -148,7 +148,7 @@ fn no_record_keeps_what_another_request_has_read() {
 fn a_blocked_client_is_served_between_two_scripts_across_shards() {
     const PUSH: &str = "redis.call('INCR',KEYS[2])return(redis.call('LPUSH',KEYS[1],1))";
     let shards = Shards::start(Mode::Static, Flavor::main(), 3);
-    let weft = setup(&shards, "transactions").start();
+    let weft = setup(&shards, "all").start();
     let [mut producer, mut consumer] = [weft.client(), weft.client()];
     let keys = keys(&shards, "k", 3);
     let pushes = [1, 2].map(|at| format!("EVAL {PUSH} 2 {} {}", keys[0], keys[at]));
@@ -163,7 +163,7 @@ fn a_blocked_client_is_served_between_two_scripts_across_shards() {
 #[test]
 fn the_messages_of_scripts_keep_their_order() {
     const TELL: &str = "redis.call('INCR',KEYS[1])return(redis.call('PUBLISH','news',ARGV[1]))";
-    for (order, count) in [("transactions", 1), ("none", 3)] {
+    for (order, count) in [("all", 1), ("none", 3)] {
         let shards = Shards::start(Mode::Static, Flavor::main(), count);
         let weft = setup(&shards, order).start();
         let [mut client, mut subscriber] = [weft.client(), weft.client()];
@@ -186,7 +186,7 @@ fn the_messages_of_scripts_keep_their_order() {
 fn a_condition_is_judged_after_the_read_before_it() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 3);
     let proxy = FaultProxy::start(shards.servers()[0].address());
-    let weft = setup(&shards, "transactions").through(&proxy, &shards.servers()[0]).start();
+    let weft = setup(&shards, "all").through(&proxy, &shards.servers()[0]).start();
     let [mut client, mut direct] = [weft.client(), shards.servers()[0].client()];
     let [lease, counter] = [0, 1].map(|shard| shards.key_on(shard, "k"));
     direct.must_ok(&["SET", &lease, "held"]);
@@ -205,7 +205,7 @@ fn a_condition_is_judged_after_the_read_before_it() {
 fn a_prepare_that_outlasts_its_lease_fails_no_transaction_for_a_condition() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 3);
     let proxy = FaultProxy::start(shards.servers()[0].address());
-    let patient = setup(&shards, "transactions").set("upstream.reply_timeout_ms", 60_000).set("transactions.patience_ms", 600_000);
+    let patient = setup(&shards, "all").set("upstream.reply_timeout_ms", 60_000).set("transactions.patience_ms", 600_000);
     let weft = patient.set("transactions.lease_ms", 500).through(&proxy, &shards.servers()[0]).start();
     let [mut client, mut direct] = [weft.client(), shards.servers()[0].client()];
     let [version, absent, lease] = ["version", "absent", "lease"].map(|name| shards.key_on(0, name));
@@ -233,7 +233,7 @@ fn a_prepare_that_outlasts_its_lease_fails_no_transaction_for_a_condition() {
 fn a_slow_transaction_with_an_expiring_condition_keeps_no_other_key_locked() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 3);
     let proxy = FaultProxy::start(shards.servers()[0].address());
-    let patient = setup(&shards, "transactions").set("upstream.reply_timeout_ms", 60_000).set("transactions.patience_ms", 600_000);
+    let patient = setup(&shards, "all").set("upstream.reply_timeout_ms", 60_000).set("transactions.patience_ms", 600_000);
     let weft = patient.through(&proxy, &shards.servers()[0]).start();
     let mut client = weft.client();
     let lease = shards.key_on(1, "lease");
@@ -253,7 +253,7 @@ fn a_slow_transaction_with_an_expiring_condition_keeps_no_other_key_locked() {
 #[test]
 fn a_request_waits_for_no_lock_of_a_later_one() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 2);
-    let weft = setup(&shards, "transactions").start();
+    let weft = setup(&shards, "all").start();
     let mut client = weft.client();
     let [free, locked] = ["free", "locked"].map(|name| shards.key_on(0, name));
     for last in [format!("INCR {free}"), format!("EVAL {COUNT} 1 {free}")] {
@@ -269,7 +269,7 @@ fn a_request_waits_for_no_lock_of_a_later_one() {
 #[test]
 fn a_pause_of_writes_holds_up_no_read_before_a_write() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 2);
-    let weft = setup(&shards, "transactions").set("upstream.reply_timeout_ms", 60_000).start();
+    let weft = setup(&shards, "all").set("upstream.reply_timeout_ms", 60_000).start();
     let [mut client, mut direct] = [weft.client(), shards.servers()[0].client()];
     let key = shards.key_on(0, "k");
     client.must_int(&["INCR", &key], 1);
@@ -284,7 +284,7 @@ fn a_pause_of_writes_holds_up_no_read_before_a_write() {
 fn a_lost_hold_fails_only_requests_that_a_write_has_overtaken() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 3);
     let proxy = FaultProxy::start(shards.servers()[2].address());
-    let weft = setup(&shards, "transactions").through(&proxy, &shards.servers()[2]).start();
+    let weft = setup(&shards, "all").through(&proxy, &shards.servers()[2]).start();
     let [mut client, mut direct] = [weft.client(), shards.servers()[2].client()];
     let keys = keys(&shards, "k", 6);
     pipeline(&mut client, counts(&keys));
@@ -314,9 +314,9 @@ fn the_sweeper_leaves_a_slow_pipeline_its_locks() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 3);
     let server = &shards.servers()[2];
     let proxy = FaultProxy::start(server.address());
-    let patient = setup(&shards, "transactions").set("upstream.reply_timeout_ms", 60_000).set("transactions.lease_ms", 20_000);
+    let patient = setup(&shards, "all").set("upstream.reply_timeout_ms", 60_000).set("transactions.lease_ms", 20_000);
     let weft = patient.through(&proxy, server).start();
-    let _sweeper = setup(&shards, "transactions").set("sweep.interval_ms", 100).set("sweep.prepared_age_ms", 100).start();
+    let _sweeper = setup(&shards, "all").set("sweep.interval_ms", 100).set("sweep.prepared_age_ms", 100).start();
     let mut client = weft.client();
     let keys = keys(&shards, "k", 6);
     let mut count = 1;

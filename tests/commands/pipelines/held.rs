@@ -8,7 +8,7 @@ use crate::support::{Administered, Client, Fault, FaultProxy, Flavor, Mode, PATI
 
 /// A weft whose groups take a snapshot even at few participants.
 fn with_snapshots(shards: &Shards) -> Setup {
-    setup(shards, "transactions").env("WEFT_WAYS", "unlocked_reads=on")
+    setup(shards, "all").env("WEFT_WAYS", "unlocked_reads=on")
 }
 
 fn calls(shards: &Shards, command: &str) -> usize {
@@ -56,7 +56,7 @@ fn reads_between_scripts_take_no_locks_and_see_the_writes_before_them() {
 fn reads_spend_a_round_trip_on_a_snapshot_only_at_many_participants() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::main(), 3);
-        let admin = Administered::with(setup(&shards, "transactions"));
+        let admin = Administered::with(setup(&shards, "all"));
         let mut client = admin.weft.client();
         let requests = scripts_and_reads(&keys(&shards, "count", 3), &keys(&shards, "value", 12));
         let mut turn = 0;
@@ -129,7 +129,7 @@ fn no_script_passes_a_read_that_meets_a_lock() {
 #[test]
 fn scripts_of_a_shard_share_a_multi_also_if_some_fail_or_are_missing() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 3);
-    let weft = setup(&shards, "transactions").start();
+    let weft = setup(&shards, "all").start();
     let mut client = weft.client();
     let keys = keys(&shards, "k", 48);
     let requests = Vec::from_iter(keys.chunks(2).map(|pair| format!("EVAL {FAIL} 1 {}; EVAL {COUNT} 1 {}", pair[0], pair[1])));
@@ -154,7 +154,7 @@ fn scripts_of_a_shard_share_a_multi_also_if_some_fail_or_are_missing() {
 #[test]
 fn transactions_of_many_slots_share_a_script() {
     let shards = Shards::start(Mode::Cluster, Flavor::main(), 3);
-    let weft = setup(&shards, "transactions").start();
+    let weft = setup(&shards, "all").start();
     for (prefix, mut client) in [("two", weft.client()), ("three", weft.client_resp3())] {
         let keys = keys(&shards, prefix, 48);
         let mut count = 1_i64 << 60;
@@ -175,7 +175,7 @@ fn transactions_of_many_slots_share_a_script() {
 fn a_held_write_waits_for_a_lock_that_stands_in_for_a_watch() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 3);
     let proxy = FaultProxy::start(shards.servers()[0].address());
-    let weft = setup(&shards, "transactions").through(&proxy, &shards.servers()[0]).start();
+    let weft = setup(&shards, "all").through(&proxy, &shards.servers()[0]).start();
     let [mut client, mut other, mut direct] = [weft.client(), weft.client(), shards.servers()[0].client()];
     for (prefix, shape) in [("script", format!("EVAL {COUNT} 1 @")), ("multi", "MULTI; INCR @; EXEC".to_owned())] {
         let mut turn = 0;

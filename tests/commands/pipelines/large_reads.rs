@@ -33,7 +33,7 @@ fn warm_up(client: &mut Client, requests: &[String]) {
 #[test]
 fn a_pop_keeps_its_job_before_reads_of_any_kind() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 2);
-    let weft = setup(&shards, "transactions").set("upstream.reply_timeout_ms", 60_000).within(MEMORY).start();
+    let weft = setup(&shards, "all").set("upstream.reply_timeout_ms", 60_000).within(MEMORY).start();
     for (grow, read) in [
         ("XADD {q}v * f", "XREAD STREAMS {q}v 0"),
         ("SET {q}v", "EVAL_RO return(redis.call('GET',KEYS[1])) 1 {q}v"),
@@ -57,7 +57,7 @@ fn a_pop_keeps_its_job_before_reads_of_any_kind() {
 #[test]
 fn a_read_that_can_never_fit_fails_alone() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 1);
-    let weft = setup(&shards, "transactions").set("upstream.reply_timeout_ms", 60_000).set("transactions.lock_wait_timeout_ms", 10);
+    let weft = setup(&shards, "all").set("upstream.reply_timeout_ms", 60_000).set("transactions.lock_wait_timeout_ms", 10);
     let weft = weft.within(MEMORY).start();
     let mut client = weft.client();
     // This loads weft's script for plain commands, without which the chain would end before the read.
@@ -77,7 +77,7 @@ fn a_read_that_can_never_fit_fails_alone() {
 fn a_group_that_holds_its_keys_answers_reads_that_have_grown() {
     for (mode, grow, read) in [(Mode::Static, "XADD log * f", "XREAD STREAMS log 0"), (Mode::Cluster, "SET {log}v", "GET {log}v")] {
         let shards = Shards::start(mode, Flavor::main(), 3);
-        let weft = setup(&shards, "transactions").set("upstream.reply_timeout_ms", 60_000).within(MEMORY).start();
+        let weft = setup(&shards, "all").set("upstream.reply_timeout_ms", 60_000).within(MEMORY).start();
         let mut client = weft.client();
         let queues = keys(&shards, "jobs", 6);
         let mut requests = Vec::from_iter(queues.iter().map(|queue| format!("{POP} {queue}")));
@@ -101,7 +101,7 @@ fn a_group_that_holds_its_keys_answers_reads_that_have_grown() {
 #[test]
 fn writes_that_are_sent_again_after_a_lock_keep_their_replies() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 2);
-    let weft = setup(&shards, "transactions").set("upstream.reply_timeout_ms", 60_000).within(MEMORY).start();
+    let weft = setup(&shards, "all").set("upstream.reply_timeout_ms", 60_000).within(MEMORY).start();
     let [mut client, mut other] = [weft.client(), weft.client()];
     let [count, value] = ["count", "value"].map(|name| shards.key_on(0, name));
     let mut requests = vec![format!("INCR {count}"); 23];
@@ -124,7 +124,7 @@ fn writes_that_are_sent_again_after_a_lock_keep_their_replies() {
 #[test]
 fn a_batch_with_a_delimiter_is_split_among_its_requests() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 2);
-    let weft = setup(&shards, "transactions").set("upstream.reply_timeout_ms", 60_000).within(MEMORY).start();
+    let weft = setup(&shards, "all").set("upstream.reply_timeout_ms", 60_000).within(MEMORY).start();
     let mut client = weft.client();
     let mut requests = vec!["LPOP {q}jobs".to_owned()];
     requests.extend(vec!["GET {q}value".to_owned(); READS]);
@@ -149,7 +149,7 @@ fn reads_between_scripts_keep_the_form_of_their_replies() {
     let requests = Vec::from_iter(reads.iter().map(|read| format!("{POP} none; {read}")));
     for flavor in Flavor::usual() {
         let shards = Shards::start(Mode::Static, flavor, 1);
-        let weft = setup(&shards, "transactions").start();
+        let weft = setup(&shards, "all").start();
         pipeline(&mut weft.client(), ["HSET h f 1 e 2; SADD s m; ZADD z 0.1 a inf b; SET far 1 PXAT 9007199254740993".to_owned()]);
         for connect in [Client::connect, Client::connect_resp3] {
             let mut client = connect(weft.address());
@@ -162,7 +162,7 @@ fn reads_between_scripts_keep_the_form_of_their_replies() {
 #[test]
 fn reads_between_scripts_share_their_round_trip_at_a_new_server() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 1);
-    let weft = setup(&shards, "transactions").set("isolation", "relaxed").start();
+    let weft = setup(&shards, "all").set("isolation", "relaxed").start();
     let mut client = weft.client();
     // The first pipelines load scripts, and a slow link ends its chain.
     eventually(PATIENCE, "the pipeline takes few chains", || {

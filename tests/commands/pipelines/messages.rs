@@ -54,7 +54,7 @@ fn a_transaction_that_is_refused_neither_writes_nor_publishes() {
     for server in shards.servers() {
         server.client().must_ok("ACL SETUSER default -spublish -pfadd");
     }
-    let weft = setup(&shards, "transactions").start();
+    let weft = setup(&shards, "all").start();
     let mut client = weft.client();
     let mut subscriber = subscribe(weft.client());
     for end in ["SPUBLISH news 1; EXEC", "PFADD count 1; EXEC", "PING; EXEC XX none"] {
@@ -70,7 +70,7 @@ fn a_transaction_that_is_refused_neither_writes_nor_publishes() {
 #[test]
 fn a_transaction_publishes_although_its_client_is_killed_while_it_runs() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 2);
-    let weft = setup(&shards, "transactions").start();
+    let weft = setup(&shards, "all").start();
     let [mut client, mut other] = [weft.client(), weft.client()];
     let mut subscriber = subscribe(weft.client());
     let Reply::Integer(id) = client.call("CLIENT ID") else { panic!("no ID") };
@@ -114,24 +114,19 @@ fn a_later_write_does_not_overtake_a_message() {
         let mut subscriber = subscribe(shards.servers()[0].client());
         subscriber.call(&format!("SUBSCRIBE __keyspace@0__:{flag}"));
         let far = shards.key_on(1, "far");
-        for order in ["transactions", "all"] {
-            let weft = setup(&shards, order).start();
-            let mut client = weft.client();
-            let mut requests = vec![
-                format!("MULTI; INCR {{{flag}}}near; PUBLISH news ready; EXEC; SET {flag} 1"),
-                format!("MULTI; PUBLISH news ready; EXEC; SET {flag} 1"),
-                format!("EVAL {TELL} 1 {{{flag}}}near; SET {flag} 1"),
-                format!("EVAL {TELL} 1 {far}; SET {flag} 1"),
-                format!("MULTI; INCR {far}; EXEC; PUBLISH news ready; MULTI; SET {flag} 1; EXEC"),
-            ];
-            if order == "all" {
-                requests.push(format!("INCR {far}; PUBLISH news ready; SET {flag} 1"));
-            }
-            for request in requests {
-                pipeline(&mut client, vec![request.clone(); 10]);
-                let texts = Vec::from_iter((0..20).map(|_| subscriber.receive().items().unwrap()[2].text().unwrap()));
-                assert_eq!(texts, ["ready", "set"].repeat(10), "{mode:?}, {order}, {request}");
-            }
+        let weft = setup(&shards, "all").start();
+        let mut client = weft.client();
+        for request in [
+            format!("MULTI; INCR {{{flag}}}near; PUBLISH news ready; EXEC; SET {flag} 1"),
+            format!("MULTI; PUBLISH news ready; EXEC; SET {flag} 1"),
+            format!("EVAL {TELL} 1 {{{flag}}}near; SET {flag} 1"),
+            format!("EVAL {TELL} 1 {far}; SET {flag} 1"),
+            format!("MULTI; INCR {far}; EXEC; PUBLISH news ready; MULTI; SET {flag} 1; EXEC"),
+            format!("INCR {far}; PUBLISH news ready; SET {flag} 1"),
+        ] {
+            pipeline(&mut client, vec![request.clone(); 10]);
+            let texts = Vec::from_iter((0..20).map(|_| subscriber.receive().items().unwrap()[2].text().unwrap()));
+            assert_eq!(texts, ["ready", "set"].repeat(10), "{mode:?}, {request}");
         }
     }
 }
@@ -141,7 +136,7 @@ fn the_messages_of_a_transaction_and_of_its_scripts_keep_their_order() {
     const TELL: &str = "redis.call('PUBLISH','news',ARGV[1])";
     for (mode, count) in [(Mode::Static, 1), (Mode::Static, 3), (Mode::Cluster, 3)] {
         let shards = Shards::start(mode, Flavor::main(), count);
-        let weft = setup(&shards, "transactions").start();
+        let weft = setup(&shards, "all").start();
         let mut client = weft.client();
         let mut subscriber = subscribe(weft.client());
         let library = format!("#!lua name=lib\nredis.register_function('tell', function(KEYS, ARGV) {TELL} end)");
@@ -159,7 +154,7 @@ fn the_messages_of_a_transaction_and_of_its_scripts_keep_their_order() {
             pipeline(&mut client, [request]);
             assert_eq!(heard(&mut subscriber), ["1", "2"].map(|text| Reply::array(["message", "news", text])), "two databases, {count}");
         }
-        let other = setup(&shards, "transactions").start();
+        let other = setup(&shards, "all").start();
         let _more = [&weft, &weft, &other, &other, &other].map(|weft| subscribe(weft.client()));
         let replies = pipeline(&mut client, [format!("MULTI; PUBLISH news 1; EVAL {TELL} 0 2; EXEC; PUBLISH news end")]);
         assert_eq!(replies[3], Reply::Array(vec![Reply::Integer(6), Reply::Nil]), "{mode:?}, {count}");

@@ -54,7 +54,7 @@ fn must_agree(mode: Mode, own_batches: &[&str]) {
     let mut unreached = [&BATCHES, own_batches].concat();
     let mut differences = Vec::new();
 
-    for order in ["transactions", "all", "none"] {
+    for order in ["all", "none"] {
         let [mut off, mut on] = ["off", "on"].map(|switch| start(&shards, order, switch));
         for (round, (clients, length, depth)) in LOADS.into_iter().cycle().take(ROUNDS).enumerate() {
             let has_conditions = rng.u8(..3) == 0;

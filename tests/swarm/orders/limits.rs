@@ -180,11 +180,6 @@ impl Circumstances<'_> {
         if self.world.has(Cluster) { Slot::of(key).index() } else { self.shard_of(key) }
     }
 
-    /// Whether keys with different numbers there never share a participant. Slots of static shards may come together when they move.
-    pub(super) fn keeps_participants_apart(&self) -> bool {
-        self.world.has(Cluster) || !self.world.moves_keys()
-    }
-
     /// "Publish and subscribe": messages have one order while slot 0 keeps its server.
     pub(super) fn keeps_messages_in_order(&self) -> bool {
         !self.moved.iter().any(|slot| slot.index() == 0) && !self.world.has_any(&[With(Failover), With(Reshard), With(Migration)])

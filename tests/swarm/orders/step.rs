@@ -118,7 +118,7 @@ impl<'a> Case<'a> {
             let (before, [step, ..]) = self.steps.split_at_mut(index) else { continue };
             let request = &requests[step.request];
             let is_ordered = matches!(step.role, Role::Plain | Role::Exec) && (step.keys != 0 || matches!(request.what, What::Heard(_)));
-            let Some(own) = Traits::of(request, self.program, self.known).filter(|_| is_ordered) else { continue };
+            let Some(own) = Traits::of(request).filter(|_| is_ordered) else { continue };
             if pipeline.replace((request.client, request.invoked)) != Some((request.client, request.invoked)) {
                 earlier.clear();
             }

@@ -141,28 +141,28 @@ fn each_order_forbids_its_own_cases_of_passing() {
     assert_eq!(passing(set(0), set(1), 1), "all");
     assert_eq!(passing(push(0), push(1), 1), "all");
     assert_eq!(passing(push(0), set(1), 1), "all");
-    assert_eq!(passing(set(0), push(1), 1), "transactions all");
-    assert_eq!(passing(set(0), multi(1), 1), "transactions all");
-    assert_eq!(passing(multi(0), set(1), 1), "transactions all");
-    assert_eq!(passing(set(0), set(3), 3), "transactions all");
-    assert_eq!(passing(set(0), script(1, 1), 1), "transactions all");
-    assert_eq!(passing(script(1, 0), set(1), 1), "transactions all");
-    assert_eq!(passing(set(0), sent("MSET _1 1 _2 1", Reply::ok()), 1), "transactions all");
+    assert_eq!(passing(set(0), push(1), 1), "all");
+    assert_eq!(passing(set(0), multi(1), 1), "all");
+    assert_eq!(passing(multi(0), set(1), 1), "all");
+    assert_eq!(passing(set(0), set(3), 3), "all");
+    assert_eq!(passing(set(0), script(1, 1), 1), "all");
+    assert_eq!(passing(script(1, 0), set(1), 1), "all");
+    assert_eq!(passing(set(0), sent("MSET _1 1 _2 1", Reply::ok()), 1), "all");
     assert_eq!(passing(sent("SET _0 1", Reply::Error("UNKNOWN".to_owned())), script(1, 1), 1), "");
     assert_eq!(passing(sent("SET _0 1", Reply::Error("LOCKWAIT".to_owned())), script(1, 1), 1), "");
-    assert_eq!(forbidding(&[script(1, 0), sent("GET _0", Reply::Nil)]), "none transactions all");
-    assert_eq!(forbidding(&[script(0, 0), sent("GET _0", Reply::Nil)]), "transactions all");
+    assert_eq!(forbidding(&[script(1, 0), sent("GET _0", Reply::Nil)]), "none all");
+    assert_eq!(forbidding(&[script(0, 0), sent("GET _0", Reply::Nil)]), "all");
 }
 
 #[test]
 fn a_message_follows_earlier_requests_and_holds_up_only_messages() {
     let heard = |moment| Request { what: What::Heard(Duration::from_millis(moment)), ..one((0, 100), "PUBLISH", 1.into()) };
     let (set, read) = (|times| one(times, "SET _0 1", Reply::ok()), |reply| one((30, 40), "GET _0", reply));
-    assert_eq!(forbidding(&[set((0, 100)), heard(20), read(Reply::Nil)]), "transactions all");
+    assert_eq!(forbidding(&[set((0, 100)), heard(20), read(Reply::Nil)]), "all");
     assert_eq!(forbidding(&[set((0, 100)), heard(20), heard(21), read("1".into())]), "");
     assert_eq!(forbidding(&[one((0, 100), "GET _0", "1".into()), heard(20), set((30, 40))]), "all");
     assert_eq!(forbidding(&[heard(50), set((0, 100)), read("1".into())]), "");
-    assert_eq!(forbidding(&[heard(21), heard(20)]), "none transactions all");
+    assert_eq!(forbidding(&[heard(21), heard(20)]), "none all");
 }
 
 #[test]
@@ -177,7 +177,7 @@ fn a_pipeline_without_replies_is_judged() {
 /// The orders under which nothing explains `requests`.
 fn forbidding(requests: &[Request]) -> String {
     let mut plain = Plain::start(Flavor::main());
-    let orders = [("none", "OrderNone"), ("transactions", "none"), ("all", "OrderAll")];
+    let orders = [("none", "OrderNone"), ("all", "none")];
     let names = orders.into_iter().filter(|(_, features)| !is_explained_in(features, requests, &mut plain)).map(|(name, _)| name);
     names.collect::<Vec<_>>().join(" ")
 }

@@ -163,11 +163,8 @@ impl<'a> Proxies<'a> {
         if world.has(Relaxed) {
             setup = setup.set("isolation", "relaxed");
         }
-        if world.has(Disorder) || world.order() == Order::None {
-            setup = setup.set("pipeline_order", "none");
-        } else if world.order() == Order::All {
-            setup = setup.set("pipeline_order", "all");
-        }
+        // The earlier release has another default.
+        setup = setup.set("pipeline_order", if world.has(Disorder) || world.order() == Order::None { "none" } else { "all" });
         if world.has(Excerpts) {
             setup = setup.env("WEFT_SMALL_BYTES", "0");
         }

@@ -15,8 +15,6 @@ use crate::line::Line;
 #[derive(Default)]
 pub(super) struct Pipeline {
     pub(super) burst: Burst,
-    /// The step of the latest atomic call.
-    atomic_step: u16,
     /// The slots of the first keys of the latest call that had keys.
     slots: SmallVec<Slot, SLOTS_MAX>,
 }
@@ -32,7 +30,7 @@ impl Pipeline {
         line.has_exact_time && !line.is_anonymous() && pause <= limit
     }
 
-    /// Adds `call` to the burst. By the default `pipeline_order`, no call passes an atomic one, and an atomic call passes none.
+    /// Adds `call` to the burst. By the default `pipeline_order`, no call passes another.
     pub(super) fn add(&mut self, call: &Call) {
         self.burst.calls += 1;
         self.burst.reads += u16::from(call.kind == Kind::Read);
@@ -43,14 +41,8 @@ impl Pipeline {
         // Calls with a common key or hash tag keep their order by travelling to their shard together.
         let waits = !slots.iter().any(|slot| self.slots.contains(slot));
         self.slots = slots;
-        let is_atomic = call.is_transaction || call.scripts > 0 || call.keys.len() > 1;
-        if waits && (is_atomic || self.atomic_step == self.burst.steps) {
-            self.burst.steps += 1;
-        }
-        if is_atomic {
-            self.burst.atomic_calls += 1;
-            self.atomic_step = self.burst.steps;
-        }
+        self.burst.steps += u16::from(waits);
+        self.burst.atomic_calls += u16::from(call.is_transaction || call.scripts > 0 || call.keys.len() > 1);
     }
 }
 

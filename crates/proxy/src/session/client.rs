@@ -121,7 +121,6 @@ impl Client {
             is_idle: self.window.is_empty() && jobs == Jobs::None,
             has_more_input,
             has_direct: !self.window.is_settled(),
-            has_direct_write: self.window.has_writes(),
             has_direct_script: self.window.has_scripts(),
             jobs,
         }

@@ -13,15 +13,15 @@ mod overtake;
 mod runs;
 mod script;
 
-use std::iter::once;
+use std::iter::{empty, once};
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
 use smallvec::SmallVec;
 use weft_redis::command::{self, Handling};
-use weft_routing::order::lane::Lane;
+use weft_routing::order::lane::{Destination, Lane};
 use weft_routing::order::route::Obstacle;
-use weft_routing::order::{Class, Jobs, Pipeline};
+use weft_routing::order::{Jobs, Pipeline};
 use weft_routing::plan::{Pending, Plan};
 use weft_routing::route::{Place, Routed};
 use weft_routing::slot_map::SlotMap;
@@ -111,7 +111,7 @@ impl Direct {
 
     /// Notes that the request with the number `ticket` has become a job, behind the `earlier` ones.
     pub(super) fn note_job(&mut self, ticket: u64, earlier: Jobs) {
-        self.lane = Lane::CLOSED;
+        self.lane.close();
         if earlier == Jobs::None {
             self.backoff.start(ticket);
         }
@@ -130,27 +130,27 @@ impl Direct {
         }
     }
 
-    /// Checks that the next request, with its `class` and its `commands`, need not follow one in flight. Notes what will have to follow it.
+    /// Checks that the next request, with its `destination` and its `commands`, need not follow one in flight. Notes what will have to follow it.
     fn enter<'a>(
         &mut self,
         client: &Client,
         pipeline: Pipeline,
-        class: Class,
+        destination: Destination,
         commands: impl Iterator<Item = &'a Routed> + Clone,
     ) -> Result<(), Obstacle> {
-        if !self.lane.enter(class, pipeline) {
+        if !self.lane.enter(destination, pipeline) {
             return Err(Obstacle::Order);
         }
         if pipeline.order != PipelineOrder::None {
             return Ok(());
         }
-        // Without an order between classes, a script still keeps its order with the requests on its keys.
+        // Without an order, a script still keeps its order with the requests on its keys.
         let request = Use { ticket: client.window.next_ticket(), is_script: commands.clone().any(Routed::is_script) };
         if request.is_script && self.keys.is_none() {
             self.keys = Some(Box::new(KeyOrder::new(request.ticket)));
         }
         let Some(key_order) = &mut self.keys else { return Ok(()) };
-        self.lane.check_next();
+        self.lane.close();
         let map = client.context.upstreams.map();
         let mut keys = SmallVec::<u64, 8>::new();
         for name in commands.flat_map(Routed::key_names) {
@@ -249,9 +249,9 @@ impl Sender<'_> {
         if writes {
             self.client.writes.note(ShardSet::of(command.place.shard), &self.client.context.upstreams);
         }
-        let class = Class::of(command.spec, writes);
-        if !self.direct.lane.is_open_to(class) {
-            self.direct.enter(self.client, self.pipeline(), class, once(command))?;
+        let destination = Destination::Participant(command.place);
+        if !self.direct.lane.is_open_to(destination) {
+            self.direct.enter(self.client, self.pipeline(), destination, once(command))?;
         }
         if writes && !self.client.context.blocking.lets_pass(command) {
             return Err(Obstacle::Blocking);
@@ -296,9 +296,7 @@ impl Sender<'_> {
 
     /// Sends PUBLISH or SPUBLISH.
     fn send_message(&mut self, message: &Pending) -> Result<(), Obstacle> {
-        if !self.direct.lane.enter(Class::MESSAGE, self.pipeline()) {
-            return Err(Obstacle::Order);
-        }
+        self.direct.enter(self.client, self.pipeline(), Destination::Channel, empty())?;
         match self.client.context.services.pubsub.try_forward(message, &self.client.window, self.client.proto()) {
             Ok(true) => {}
             Ok(false) => return Err(Obstacle::NeedsSteps),

@@ -1,7 +1,6 @@
 //! Hot path: plans an admitted request, asks the [table](weft_routing::order::route) for its route, and starts it there.
 
 use weft_redis::command::Handling;
-use weft_routing::order::Class;
 use weft_routing::order::route::{Kind, Obstacle, Route, Situation};
 use weft_routing::plan::{Pending, Plan, Refusal, is_cluster_command};
 use weft_routing::slot_map::SlotMap;
@@ -193,11 +192,11 @@ impl Session {
 
 fn kind(client: &Client, plan: &Plan) -> Kind {
     match plan {
-        Plan::OneShard(command) if !command.is_script() => Kind::Plain(Class::of(command.spec, command.writes())),
+        Plan::OneShard(command) if !command.is_script() => Kind::Plain,
         Plan::OneShard(_) | Plan::Exec(_) => Kind::Atomic,
         Plan::Parts(..) | Plan::Streams(..) | Plan::Move(_) | Plan::Copies(_) => Kind::CrossShard,
         Plan::Proxy(Pending { spec, request }) => match spec.name {
-            "publish" | "spublish" => Kind::Plain(Class::MESSAGE),
+            "publish" | "spublish" => Kind::Plain,
             _ if spec.handling == Handling::PubSub => Kind::Other,
             "ping" | "echo" | "client|caching" | "client|reply" | "client|id" | "client|getname" => Kind::Independent,
             "select" if client.keeps_database(request) => Kind::Independent,

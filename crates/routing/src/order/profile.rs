@@ -2,13 +2,12 @@
 
 use smallvec::SmallVec;
 
-use crate::order::Class;
 use crate::route::Place;
 
 /// The facts about a request that decide which others it must follow, and which may share its round trip.
 pub struct Profile {
-    /// Its class, by which `pipeline_order` applies.
-    pub class: Class,
+    /// It is a plain command of one participant, or a message.
+    pub is_plain: bool,
     /// The kind of unit that can run it.
     pub unit_kind: UnitKind,
     /// A hash of each key, or of its group if it has one.
@@ -69,7 +68,7 @@ impl Profile {
     /// The profile of messages.
     pub fn of_messages() -> Self {
         Self {
-            class: Class::MESSAGE,
+            is_plain: true,
             unit_kind: UnitKind::Message,
             keys: SmallVec::new(),
             used: SmallVec::new(),

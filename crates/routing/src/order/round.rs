@@ -3,6 +3,8 @@
 //! Two requests keep their order if the later one waits for the reply to the earlier one, or if both go to their shard in one unit. Where
 //! that would take more than three round trips, a group of requests locks its keys instead, and then runs at all shards at once.
 //!
+//! A message has no key to lock. So a group keeps its locks until its messages are sent, and no client sees a later write before them.
+//!
 //! Running together must never delay the first request. So a write does not join a read, and a commit does not join a plain write: the
 //! first request would then wait for a paused shard or for votes that it does not need (see `Profile::demand`).
 
@@ -11,7 +13,6 @@ use weft_settings::config::PipelineOrder;
 use super::components::{Components, Contents};
 use super::predecessors::{EarlierRequests, Predecessors};
 use super::profile::{Profile, UnitKind};
-use crate::order::Class;
 
 /// An unfinished request.
 #[derive(Clone, Copy)]
@@ -42,6 +43,9 @@ pub struct RoundPolicy {
     pub order: PipelineOrder,
     /// Plain commands respect locks, so locks can keep an order.
     pub is_strict: bool,
+    /// A request may run under its lock before an earlier message is sent. No shard's notification would give it away, and no shard would
+    /// keep the lock waiting.
+    pub may_defer_messages: bool,
     /// How many requests may share locks.
     pub group_max: usize,
     /// How many scripts on copies may share a commit.
@@ -51,33 +55,25 @@ pub struct RoundPolicy {
 impl RoundPolicy {
     /// The next round of `requests`. `may_lock` says by its number whether a request's keys may be locked to keep the order.
     pub fn next(self, requests: &[Waiting<'_>], may_lock: impl Fn(usize) -> bool) -> Round {
-        let mut units = self.units(requests);
-        let locks_keep_order = self.is_strict && self.order != PipelineOrder::None;
+        let units = self.units(requests);
+        let is_ordered = self.order == PipelineOrder::All || requests.iter().any(|request| request.profile.publishes_inside());
         let all_can_begin = units.iter().map(Vec::len).sum::<usize>() == requests.len();
-        let is_any_running = requests.iter().any(|request| request.is_running && !request.profile.is_message());
-        if !locks_keep_order || all_can_begin || is_any_running {
-            return Round::Free(units);
-        }
-        // Leading messages get a round of their own, so that a group can begin beside them.
-        if requests[0].profile.is_message() && !requests[0].is_running {
-            units.truncate(1);
+        let is_any_running = requests.iter().any(|request| request.is_running);
+        if !self.is_strict || !is_ordered || all_can_begin || is_any_running || requests[0].profile.is_message() {
             return Round::Free(units);
         }
         let group = self.group(requests, may_lock);
         if self.saves_round_trips(&group) { Round::Held(numbers(&group)) } else { Round::Free(units) }
     }
 
-    /// As many of the first `requests` as can be a held group. The messages among them are left to follow it.
+    /// As many of the first `requests` as can be a held group.
     fn group<'a>(self, requests: &[Waiting<'a>], may_lock: impl Fn(usize) -> bool) -> Vec<Waiting<'a>> {
         let mut group: Vec<Waiting<'a>> = Vec::with_capacity(requests.len());
         let mut components = Components::with_capacity(requests.len());
-        let mut has_left_message = false;
+        let mut follows_message = false;
+        let mut has_transaction = false;
         for request in requests {
             let profile = request.profile;
-            if profile.is_message() {
-                has_left_message = true;
-                continue;
-            }
             if group.len() == self.group_max || request.unit_max.is_some() || !profile.is_confined || !may_lock(request.number) {
                 break;
             }
@@ -85,22 +81,25 @@ impl RoundPolicy {
             if profile.reads_clock && components.has_key_of(profile) {
                 break;
             }
-            let passes_message = has_left_message && Class::MESSAGE.followers(self.order).contains(profile.class);
+            // A commit releases its locks, so it cannot wait for a message.
+            has_transaction |= matches!(profile.unit_kind, UnitKind::TwoPhase(_));
+            let passes_message = follows_message && (has_transaction || !self.may_defer_messages);
             let delays_first = group.first().is_some_and(|first| profile.demand() > first.profile.demand());
             if passes_message || delays_first || depends_on_any(profile, &group) || !can_run_held(profile, components.add(profile)) {
                 break;
             }
             group.push(*request);
-            if profile.publishes_inside() {
-                break;
-            }
+            follows_message |= profile.publishes;
         }
+        // Nothing has to stay locked for the last messages.
+        while group.pop_if(|last| last.profile.is_message()).is_some() {}
         group
     }
 
     /// Whether the requests of `group` would take longer as units.
     fn saves_round_trips(self, group: &[Waiting<'_>]) -> bool {
-        if self.rounds_min(group) > HELD_ROUND_TRIPS {
+        let runs = group.chunk_by(|one, next| one.profile.unit_kind == next.profile.unit_kind);
+        if self.order == PipelineOrder::All && runs.count() > HELD_ROUND_TRIPS {
             return true;
         }
         let mut rest = group.to_vec();
@@ -112,20 +111,6 @@ impl RoundPolicy {
             round_trips += begun.map(|request| request.profile.unit_kind.round_trips()).fold(1, usize::max);
         }
         round_trips > HELD_ROUND_TRIPS
-    }
-
-    /// A lower bound for the rounds of `group` as units: the length of a sequence in which each request has to wait for the one before it.
-    fn rounds_min(self, group: &[Waiting<'_>]) -> usize {
-        let mut rounds = 0;
-        let mut last: Option<&Profile> = None;
-        for request in group {
-            let next = request.profile;
-            if last.is_none_or(|last| last.class.followers(self.order).contains(next.class) && last.unit_kind != next.unit_kind) {
-                rounds += 1;
-                last = Some(next);
-            }
-        }
-        rounds
     }
 
     /// The units that can begin now. A request can if all that it must follow is in its own unit.
@@ -146,7 +131,7 @@ impl RoundPolicy {
             match chosen {
                 Some(index) if index == new => units.push(vec![*request]),
                 Some(index) => units[index].push(*request),
-                None if request.profile.class.followers(self.order).is_all() => break,
+                None if self.order == PipelineOrder::All => break,
                 None => {}
             }
             earlier.add(request.profile, chosen);
@@ -188,10 +173,10 @@ impl RoundPolicy {
 /// Whether a group has a way to run a request in a component with these `contents`: in its transaction, or in chains.
 fn can_run_held(profile: &Profile, contents: Contents) -> bool {
     match profile.unit_kind {
-        UnitKind::Waking(_) | UnitKind::Copies | UnitKind::Solo | UnitKind::Message => false,
+        UnitKind::Waking(_) | UnitKind::Copies | UnitKind::Solo => false,
         // Records would keep the values of a read, which has nothing to recover. A script could hold up the commit.
         _ if contents.contains(Contents::TRANSACTION) => !contents.intersects(Contents::READ | Contents::SCRIPT),
-        UnitKind::Chained(_) | UnitKind::Split => true,
+        UnitKind::Chained(_) | UnitKind::Split | UnitKind::Message => true,
         UnitKind::Snapshot(_) => !profile.has_conditions(),
         UnitKind::Native(_) | UnitKind::TwoPhase(_) => false,
     }
@@ -239,17 +224,14 @@ mod tests {
         let profile = |word: &str| {
             let [kind, shard, key] = [0, 1, 2].map(|at| word.as_bytes()[at]);
             let chained = UnitKind::Chained(Place { slot: None, shard: ShardId::new(shard.into()), db: 0 });
-            let (class, unit_kind) = match kind {
-                b'R' => (Class::READ, chained),
-                b'W' => (Class::WRITE, chained),
-                b'P' => (Class::PUSH, chained),
-                b'S' | b'C' | b'N' | b'O' => (Class::ATOMIC, chained),
-                b'T' => (Class::ATOMIC, UnitKind::TwoPhase(shard.into())),
-                b'X' => (Class::ATOMIC, UnitKind::Copies),
-                _ => (Class::MESSAGE, UnitKind::Message),
+            let unit_kind = match kind {
+                b'T' => UnitKind::TwoPhase(shard.into()),
+                b'X' => UnitKind::Copies,
+                b'M' => UnitKind::Message,
+                _ => chained,
             };
             Profile {
-                class,
+                is_plain: matches!(kind, b'R' | b'W' | b'M'),
                 unit_kind,
                 keys: (kind != b'M').then_some(u64::from(key)).into_iter().collect(),
                 used: smallvec::SmallVec::new(),
@@ -264,7 +246,8 @@ mod tests {
         };
         let profiles = Vec::from_iter(words.split(' ').map(profile));
         let requests = profiles.iter().enumerate().map(|(number, profile)| Waiting { number, profile, is_running: false, unit_max: None });
-        RoundPolicy { order, is_strict: true, group_max: 64, script_group_max: 64 }.next(&Vec::from_iter(requests), may_lock)
+        RoundPolicy { order, is_strict: true, may_defer_messages: true, group_max: 64, script_group_max: 64 }
+            .next(&Vec::from_iter(requests), may_lock)
     }
 
     fn free(units: &[&[usize]]) -> Round {
@@ -274,12 +257,10 @@ mod tests {
     #[test]
     fn locks_are_taken_only_where_waiting_would_cost_more() {
         for (order, words, expected) in [
-            (PipelineOrder::Transactions, "S0a S0b R0c S0a W0d", free(&[&[0, 1, 2, 3, 4]])),
-            (PipelineOrder::Transactions, "S0a R1b W2c R1d", free(&[&[0]])),
-            (PipelineOrder::Transactions, "W1a P0q W2b P0q W1c M0- P0q", free(&[&[0, 4], &[2]])),
-            (PipelineOrder::Transactions, "S0a S1b S2c M0- W0d S1e", Round::Held(vec![0, 1, 2, 4])),
-            (PipelineOrder::Transactions, "M0- S0a S1b S2c S0d", free(&[&[0]])),
-            (PipelineOrder::Transactions, "T0a S1b T1c", Round::Held(vec![0, 1, 2])),
+            (PipelineOrder::All, "S0a S0b R0c S0a W0d", free(&[&[0, 1, 2, 3, 4]])),
+            (PipelineOrder::All, "S0a R1b W2c", free(&[&[0]])),
+            (PipelineOrder::All, "M0- S0a S1b S2c S0d", free(&[&[0]])),
+            (PipelineOrder::All, "T0a S1b T1c", Round::Held(vec![0, 1, 2])),
             (PipelineOrder::All, "W0a R1b W2c R0d", Round::Held(vec![0, 1, 2, 3])),
             (PipelineOrder::None, "T0a T1b T0c", free(&[&[0, 2], &[1]])),
             (PipelineOrder::None, "S0a S1b S0c R0a M0- T0b", free(&[&[0, 3], &[1], &[2], &[4]])),
@@ -296,21 +277,27 @@ mod tests {
             ("T0a T1b W0a R0c R0a", Round::Held(vec![0, 1, 2, 3])),
             ("T0a T1b S0c T0c", Round::Held(vec![0, 1, 2])),
         ] {
-            assert_eq!(plan(PipelineOrder::Transactions, words, |_| true), expected, "{words}");
+            assert_eq!(plan(PipelineOrder::All, words, |_| true), expected, "{words}");
         }
     }
 
     #[test]
     fn a_script_that_reads_the_clock_follows_no_request_in_a_chain() {
         for (words, expected) in [("C0a S0a C0a", free(&[&[0, 1]])), ("C0a C0b C0c C0d C0a", Round::Held(vec![0, 1, 2, 3]))] {
-            assert_eq!(plan(PipelineOrder::Transactions, words, |_| true), expected, "{words}");
+            assert_eq!(plan(PipelineOrder::All, words, |_| true), expected, "{words}");
         }
     }
 
     #[test]
-    fn nothing_runs_together_with_an_earlier_script_that_publishes() {
-        for (words, expected) in [("S0a N0a W0a", free(&[&[0, 1]])), ("S0a S1b S2c N0d W1e", Round::Held(vec![0, 1, 2, 3]))] {
-            assert_eq!(plan(PipelineOrder::Transactions, words, |_| true), expected, "{words}");
+    fn only_a_group_that_keeps_its_locks_runs_requests_behind_a_message() {
+        for (order, words, expected) in [
+            (PipelineOrder::All, "S0a N0a W0a", free(&[&[0, 1]])),
+            (PipelineOrder::All, "W0a M0- W1b N2c W0d M0-", Round::Held(vec![0, 1, 2, 3, 4])),
+            (PipelineOrder::All, "T0a S1b S2c N0d W1e", Round::Held(vec![0, 1, 2, 3])),
+            (PipelineOrder::All, "T0a S1b S2c M0- W1e", Round::Held(vec![0, 1, 2])),
+            (PipelineOrder::None, "N0a N1b N2c N0d N1e", Round::Held(vec![0, 1, 2, 3, 4])),
+        ] {
+            assert_eq!(plan(order, words, |_| true), expected, "{words}");
         }
     }
 
@@ -324,13 +311,13 @@ mod tests {
             ("X0a O0a X1a", free(&[&[0]])),
             ("S0a X0a X0a", free(&[&[0]])),
         ] {
-            assert_eq!(plan(PipelineOrder::Transactions, words, |_| true), expected, "{words}");
+            assert_eq!(plan(PipelineOrder::All, words, |_| true), expected, "{words}");
         }
     }
 
     #[test]
     fn a_group_ends_before_a_request_that_may_not_be_locked() {
-        let before = |end| plan(PipelineOrder::Transactions, "S0a S1b S2c S0d S1e S2f", |number| number != end);
+        let before = |end| plan(PipelineOrder::All, "S0a S1b S2c S0d S1e S2f", |number| number != end);
         assert_eq!([before(4), before(2)], [Round::Held(vec![0, 1, 2, 3]), free(&[&[0]])]);
     }
 }

@@ -6,7 +6,7 @@
 use weft_settings::config::PipelineOrder;
 use weft_settings::ways::Optimization;
 
-use super::{Class, Jobs, Pipeline};
+use super::{Jobs, Pipeline};
 
 /// How a request starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub enum Kind {
     /// Any other command about the client or the proxy, such as AUTH or CLIENT LIST.
     Local,
     /// A plain command of one participant, or a message.
-    Plain(Class),
+    Plain,
     /// A script of one participant, or an EXEC.
     Atomic,
     /// A command or script whose keys are at several participants.
@@ -87,7 +87,7 @@ impl Situation {
         let pipeline = self.pipeline;
         let exclusive = if pipeline.is_idle { Route::Exclusive } else { Route::Wait };
         match (self.kind, self.obstacle) {
-            (Kind::Plain(_), None) => Route::Direct,
+            (Kind::Plain, None) => Route::Direct,
             (_, Some(InFlight | SlowStart)) => Route::Wait,
             (_, Some(Size | Blocking | NeedsSession)) => exclusive,
             // The scheduler orders requests by their keys, and these do not name all that they depend on.
@@ -102,7 +102,7 @@ impl Situation {
             (Kind::Atomic, None) if self.may_send_atomic() => Route::Direct,
             // If every request joined the running jobs, a busy connection would never get back to the direct route.
             (Kind::Atomic, Some(Order)) if pipeline.jobs != Jobs::None => Route::Wait,
-            (Kind::Plain(class), Some(Order)) if could_all_be_direct(class, pipeline) => Route::Wait,
+            (Kind::Plain, Some(Order)) if could_all_be_direct(pipeline) => Route::Wait,
 
             // A job would only cost more, because there is no other request to share a round trip with.
             _ if pipeline.is_alone() => Route::Exclusive,
@@ -125,12 +125,10 @@ impl Situation {
     }
 }
 
-/// Whether jobs are running, and they and a request of `class` are plain commands that need no order among each other.
+/// Whether jobs are running, and they are plain commands that need no order among each other.
 #[inline]
-fn could_all_be_direct(class: Class, pipeline: Pipeline) -> bool {
-    let Jobs::Running(jobs) = pipeline.jobs else { return false };
-    let classes = jobs | class;
-    !classes.contains(Class::ATOMIC) && classes.iter().all(|earlier| !earlier.followers(pipeline.order).intersects(classes))
+fn could_all_be_direct(pipeline: Pipeline) -> bool {
+    pipeline.order == PipelineOrder::None && pipeline.jobs == Jobs::Running { are_plain: true }
 }
 
 #[cfg(test)]
@@ -138,11 +136,10 @@ mod tests {
     use super::*;
 
     const ALONE: Pipeline = Pipeline {
-        order: PipelineOrder::Transactions,
+        order: PipelineOrder::All,
         is_idle: true,
         has_more_input: false,
         has_direct: false,
-        has_direct_write: false,
         has_direct_script: false,
         jobs: Jobs::None,
     };
@@ -153,23 +150,24 @@ mod tests {
     fn the_route_follows_from_the_kind_the_obstacle_and_the_pipeline() {
         let behind = |jobs| Pipeline { is_idle: false, jobs, ..ALONE };
         let unordered = |pipeline| Pipeline { order: PipelineOrder::None, ..pipeline };
-        let write = Kind::Plain(Class::WRITE);
+        let write = Kind::Plain;
+        let [plain, atomic] = [true, false].map(|are_plain| Jobs::Running { are_plain });
         let cases = [
             (write, None, BEHIND_READ, Route::Direct),
             (write, Some(Obstacle::InFlight), BEHIND_READ, Route::Wait),
             (write, Some(Obstacle::Size), BEHIND_READ, Route::Wait),
             (write, Some(Obstacle::Size), FIRST, Route::Exclusive),
             (write, Some(Obstacle::Order), behind(Jobs::Waiting), Route::Scheduled),
-            (write, Some(Obstacle::Order), behind(Jobs::Running(Class::READ | Class::WRITE)), Route::Wait),
-            (write, Some(Obstacle::Order), behind(Jobs::Running(Class::PUSH)), Route::Scheduled),
-            (write, Some(Obstacle::Order), unordered(behind(Jobs::Running(Class::ATOMIC))), Route::Scheduled),
+            (write, Some(Obstacle::Order), unordered(behind(plain)), Route::Wait),
+            (write, Some(Obstacle::Order), behind(plain), Route::Scheduled),
+            (write, Some(Obstacle::Order), unordered(behind(atomic)), Route::Scheduled),
             (Kind::Atomic, None, ALONE, Route::Direct),
             (Kind::Atomic, Some(Obstacle::NeedsSteps), ALONE, Route::Exclusive),
             (Kind::Atomic, None, FIRST, Route::Scheduled),
             (Kind::Atomic, None, unordered(BEHIND_READ), Route::Direct),
             (Kind::Atomic, None, unordered(behind(Jobs::Waiting)), Route::Scheduled),
             (Kind::Atomic, Some(Obstacle::Order), unordered(BEHIND_READ), Route::Scheduled),
-            (Kind::Atomic, Some(Obstacle::Order), unordered(behind(Jobs::Running(Class::ATOMIC))), Route::Wait),
+            (Kind::Atomic, Some(Obstacle::Order), unordered(behind(atomic)), Route::Wait),
             (Kind::CrossShard, None, ALONE, Route::Exclusive),
             (Kind::CrossShard, None, BEHIND_READ, Route::Scheduled),
             (Kind::Other, None, BEHIND_READ, Route::Wait),

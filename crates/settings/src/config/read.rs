@@ -21,9 +21,12 @@ pub(super) fn config(text: &str, file: &str, options: &Options) -> Result<Config
     let read = Reader { text, file };
     let upstream = read.upstream(raw.upstream.take().unwrap_or_default())?;
     let affinity = read.affinity(&raw)?;
+    let isolation = given(raw.isolation, Isolation::Strict);
+    // Locks keep no order if plain commands ignore them, so each request would wait for the one before it.
+    let usual_order = if isolation == Isolation::Relaxed { PipelineOrder::None } else { PipelineOrder::All };
     Ok(Config {
-        isolation: given(raw.isolation, Isolation::Strict),
-        pipeline_order: given(raw.pipeline_order, PipelineOrder::Transactions),
+        isolation,
+        pipeline_order: given(raw.pipeline_order, usual_order),
         replicas: ReplicaConfig {
             read_from: given(raw.read_from, ReadFrom::Primary),
             lag_max: read.millis("replica_lag_ms_max", raw.replica_lag_ms_max, 20..=600_000, ReplicaConfig::default().lag_max)?,

@@ -27,6 +27,8 @@ pub struct Abilities {
     pub expire_fields: bool,
     /// Some server sends keyspace notifications, or does not tell.
     pub may_notify: bool,
+    /// Some server says that it sends them for writes.
+    pub notifies_writes: bool,
 }
 
 impl Abilities {
@@ -42,6 +44,7 @@ impl Abilities {
             evicts_fresh_keys: false,
             expire_fields: true,
             may_notify: true,
+            notifies_writes: false,
         }
     }
 
@@ -59,6 +62,7 @@ impl Abilities {
             evicts_fresh_keys: facts.values().any(|facts| facts.maxmemory_policy == "allkeys-lfu"),
             expire_fields: facts.is_empty() || facts.values().any(|facts| facts.expires_fields()),
             may_notify: facts.is_empty() || facts.values().any(|facts| !facts.probed.lacks_notifications),
+            notifies_writes: facts.values().any(|facts| facts.probed.notifies_writes),
         }
     }
 

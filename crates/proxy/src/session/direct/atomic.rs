@@ -8,7 +8,7 @@ use std::time::Instant;
 use weft_metrics::Counter;
 use weft_redis::acl::User;
 use weft_redis::command;
-use weft_routing::order::Class;
+use weft_routing::order::lane::Destination;
 use weft_routing::order::route::Obstacle;
 use weft_routing::plan::{Pending, Plan};
 use weft_routing::route::{Place, Routed};
@@ -66,7 +66,7 @@ impl Sender<'_> {
         if !pipeline.is_alone() {
             permit = Some(client.pace().admit(routed.request.arg(1)).ok_or(Obstacle::SlowStart)?);
         }
-        self.direct.enter(client, pipeline, Class::ATOMIC, once(&*routed))?;
+        self.direct.enter(client, pipeline, Destination::Own, once(&*routed))?;
 
         routed.reach = proven.reach;
         let reads_clock = proven.script.analysis().may_read_clock(&routed.request);
@@ -110,7 +110,7 @@ impl Sender<'_> {
         if is_conditional || is_large || have_keys_moved || client.state.reply_mode.mutes() || !client.context.is_undisturbed() {
             return Err(Obstacle::NeedsSteps);
         }
-        self.direct.enter(client, pipeline, Class::ATOMIC, queue.singles())?;
+        self.direct.enter(client, pipeline, Destination::Own, queue.singles())?;
         let needs_credit = is_pipelined && queue.singles().any(|one| command::returns_data(one.spec, &one.request));
         if needs_credit && !client.window.take_credit() {
             return Err(Obstacle::SlowStart);

@@ -161,8 +161,13 @@ impl Exclusive<'_> {
         // Messages that arrive meanwhile go after the array.
         let _messages = self.client.window.withhold();
         self.client.reply(|reply| reply.array(queue.plans.len()));
-        for (index, plan) in queue.plans.into_iter().enumerate() {
+        let mut plans = queue.plans.into_iter().enumerate().peekable();
+        while let Some((index, plan)) = plans.next() {
             match plan {
+                _ if plan.message().is_some() => {
+                    let following = std::iter::from_fn(|| Some(plans.next_if(|(_, next)| next.message().is_some())?.1));
+                    Box::pin(self.publish(Vec::from_iter(std::iter::once(plan).chain(following)))).await;
+                }
                 Plan::Reply(reply) => self.client.window.reply_with([reply]),
                 Plan::Parts(_, parts) => {
                     let own = Vec::from_iter(replies.by_ref().take(parts.commands().len()));
@@ -190,6 +195,14 @@ impl Exclusive<'_> {
                 }
                 _ => self.client.window.reply_with(replies.next()),
             }
+        }
+    }
+
+    /// Sends the messages of `plans` together, and appends their replies.
+    async fn publish(&self, plans: Vec<Plan>) {
+        let messages = Vec::from_iter(plans.iter().filter_map(Plan::message).map(|message| message.request.clone()));
+        for result in self.client.context.services.pubsub.publish(&messages, self.client.proto()).await {
+            self.client.deliver(result);
         }
     }
 }

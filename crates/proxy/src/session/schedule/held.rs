@@ -6,6 +6,8 @@
 //!    releases its locks. Nothing of the group has run then, and the jobs go on separately.
 //! 3. Each shard runs the other jobs as chains, and releases their keys by itself. They write no record, and need no other shard.
 //!
+//! Messages are sent in their order, when the jobs before them have run. If jobs follow one, all keys stay locked until then.
+//!
 //! `layout` divides the jobs, `shard` runs the chains, and `results` answers. `crates/models/pipeline.rs` checks the rules.
 
 mod layout;
@@ -63,7 +65,8 @@ pub(super) async fn run(
     }
     if jobs[0].is_running() && !is_late {
         let unit = Unit::new(executor, jobs, claim);
-        let reads = if !only_reads && contention.allows_snapshot(begun) { Reads::Unlocked } else { Reads::Locked };
+        let reads =
+            if !only_reads && !defers_messages(jobs) && contention.allows_snapshot(begun) { Reads::Unlocked } else { Reads::Locked };
         if attempt(&unit, contention, Conditions::Assumed, reads, earlier).await == Attempt::Postponed {
             return;
         }
@@ -84,6 +87,11 @@ pub(super) async fn run_met_conditions(unit: &Unit<'_>, contention: &Rc<Contenti
     mark_exclusive(unit.jobs);
 }
 
+/// Whether some of `jobs` may run before an earlier one's message is sent.
+fn defers_messages(jobs: &[Rc<Job>]) -> bool {
+    jobs.iter().rev().skip(1).any(|job| job.profile.publishes)
+}
+
 /// How an attempt of a group has ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Attempt {
@@ -102,10 +110,12 @@ async fn attempt(
 ) -> Attempt {
     let Unit { executor, jobs, .. } = *unit;
     let services = &executor.services;
-    if !services.engine.shards.may_lock(jobs.iter().flat_map(|job| job.places())) {
+    let layout = Layout::of(jobs, &services.upstreams.map(), reads);
+    let shards = &services.engine.shards;
+    let committed = layout.staged.iter().flat_map(|portion| jobs[portion.job].places());
+    if !shards.may_lock(jobs.iter().flat_map(|job| job.places())) || !shards.may_commit(committed) {
         return Attempt::Made;
     }
-    let layout = Layout::of(jobs, &services.upstreams.map(), reads);
     let group = Group { executor, contention, jobs, share: &unit.share, layout, results: Results::new(jobs), conditions };
     let mut attempt = Attempt::Made;
     let work = async {
@@ -192,7 +202,11 @@ impl Group<'_> {
     /// Commits the transaction, and runs the chains.
     async fn run_locked(&self, mut holds: Vec<Hold>, patience: Duration) -> Result<Attempt, ExecError> {
         let Some(mut transaction) = holds.split_off(self.layout.shards.len()).pop() else {
-            self.run_shards(holds, patience).await;
+            if defers_messages(self.jobs) {
+                self.run_with_messages(holds, patience).await;
+            } else {
+                self.run_shards(holds, patience).await;
+            }
             return Ok(Attempt::Made);
         };
         let lease = self.executor.services.config.transactions.lease;
@@ -338,7 +352,7 @@ impl Group<'_> {
         // Without contention the next round need not wait for the release, because its hold follows on the same connection.
         let awaits_release = self.contention.is_recent(Instant::now());
         let shards = self.layout.shards.values().zip(holds).map(|(shard, hold)| async move {
-            HeldShard { executor: self.executor, results: &self.results, share: self.share, holder: hold.tid() }.run(&shard.chains).await;
+            self.shard(&hold).run(&shard.chains).await;
             if awaits_release {
                 release([hold], patience).await;
             }
@@ -346,6 +360,25 @@ impl Group<'_> {
         join_all(shards).await;
         // A dropped hold is released by another task, which has to send first.
         yield_now().await;
+    }
+
+    /// Runs the chains, and keeps all locks until the messages are sent, or for a lease.
+    async fn run_with_messages(&self, holds: Vec<Hold>, patience: Duration) {
+        let shards = Vec::from_iter(holds.iter().map(|hold| self.shard(hold)));
+        let mut work = pin!(async {
+            join_all(shards.iter().zip(self.layout.shards.values()).map(|(shard, own)| shard.run(&own.chains))).await;
+            self.results.close();
+            self.results.until_answered().await;
+        });
+        if timeout(self.executor.services.config.transactions.lease, &mut work).await.is_ok() {
+            return release(holds, patience).await;
+        }
+        self.results.give_up_messages();
+        join(release(holds, patience), work).await;
+    }
+
+    fn shard(&self, hold: &Hold) -> HeldShard<'_> {
+        HeldShard { executor: self.executor, results: &self.results, share: self.share, holder: hold.tid() }
     }
 }
 

@@ -8,7 +8,6 @@ use smallvec::SmallVec;
 use weft_metrics::Counter;
 use weft_redis::command::{Handling, returns_data};
 use weft_redis::resp::{Proto, ReplyWriter};
-use weft_routing::order::Class;
 use weft_routing::order::profile::{Profile, UnitKind};
 use weft_routing::order::retry::Retry;
 use weft_routing::plan::{Plan, Way};
@@ -168,7 +167,7 @@ impl Job {
 
     /// The name of its command, if its keys are at several participants.
     fn cross_shard_name(&self) -> Option<&'static str> {
-        if self.profile.class != Class::ATOMIC || self.call.is_some() || !route::are_several(self.places()) {
+        if self.profile.is_plain || self.call.is_some() || !route::are_several(self.places()) {
             return None;
         }
         let (spec, _) = self.plans.first()?.request()?;

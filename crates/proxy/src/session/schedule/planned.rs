@@ -5,13 +5,13 @@ use std::hash::BuildHasher as _;
 use foldhash::fast::FixedState;
 use smallvec::SmallVec;
 use weft_redis::command::Handling;
+use weft_redis::command::script::KeyName;
 use weft_redis::resp::is_error;
-use weft_routing::order::Class;
 use weft_routing::order::profile::{Profile, UnitKind};
 use weft_routing::plan::{Plan, Way};
 use weft_routing::route::Routed;
 use weft_routing::slot_map::SlotMap;
-use weft_scripts::CrossShardCommand;
+use weft_scripts::{CrossShardCommand, computed};
 use weft_txn::{Condition, chain, part};
 
 use crate::execute::script::call::{ScriptCall, may_publish};
@@ -47,6 +47,10 @@ impl Planned<'_> {
         if let Some(command) = &on_copies {
             keys.extend(command.hidden_key_names().map(|name| key_id(&map, name)));
         }
+        let is_confined = self.call.is_none_or(|call| call.is_confined);
+        if !is_confined || matches!(unit_kind, UnitKind::Copies | UnitKind::Solo) {
+            keys.extend(computed_keys(&executor.services, self.plans).map(|name| key_id(&map, &name.text)));
+        }
         let mut checked = Vec::new();
         for condition in self.conditions {
             let key = key_id(&map, &condition.key);
@@ -63,14 +67,11 @@ impl Planned<'_> {
             None if matches!(unit_kind, UnitKind::Copies | UnitKind::Solo) => scripts_publish(&executor.services, self.plans)?,
             None => false,
         };
-        let class = match self.plans {
-            [Plan::OneShard(command)] if !command.is_script() && !self.is_exec => Class::of(command.spec, writes),
-            _ => Class::ATOMIC,
-        };
+        let is_plain = !self.is_exec && matches!(self.plans, [Plan::OneShard(command)] if !command.is_script());
         let may_run_on_copies = on_copies.is_some() || self.call.is_some_and(|call| call.may_join_group(&executor.services));
         let script_on_copies = if may_run_on_copies { self.plans[0].request().map(|(_, call)| name_id(call.arg(1))) } else { None };
         Some(Profile {
-            class,
+            is_plain,
             unit_kind,
             used,
             checked,
@@ -80,7 +81,7 @@ impl Planned<'_> {
             reads_clock: self.call.is_some_and(|call| call.link.reads_clock()),
             script_on_copies,
             publishes,
-            is_confined: self.call.is_none_or(|call| call.is_confined),
+            is_confined,
         })
     }
 
@@ -169,6 +170,15 @@ fn needs_own_steps(plan: &Plan) -> bool {
         Plan::Parts(_, parts) => parts.needs_absent_keys(),
         _ => plan.placed().is_some(),
     }
+}
+
+/// The keys that the scripts among `plans` may use without declaring them, as far as their texts tell.
+fn computed_keys(services: &Services, plans: &[Plan]) -> impl Iterator<Item = KeyName> {
+    let of_call = |(spec, request)| {
+        let analysis = services.scripts.cache.analysis_of_call(spec, request)?;
+        Some(computed::names(&analysis, request, services.undeclared_keys_max()))
+    };
+    plans.iter().filter_map(Plan::request).filter(|(spec, _)| spec.handling == Handling::Script).filter_map(of_call).flatten()
 }
 
 /// Whether a script among `plans` may publish. `None` if a text is new: later requests may call it by its digest.

@@ -10,10 +10,11 @@ use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use tokio::sync::oneshot;
 use weft_metrics::Counter;
+use weft_routing::order::Jobs;
 use weft_routing::order::profile::UnitKind;
 use weft_routing::order::retry::{Retry, RetrySteps};
 use weft_routing::order::round::{Round, RoundPolicy, Waiting};
-use weft_routing::order::{Class, Jobs};
+use weft_settings::config::PipelineOrder;
 use weft_settings::ways::Optimization;
 use weft_shards::upstream::overload::on_behalf_of;
 use weft_txn::with_lock_time;
@@ -36,8 +37,9 @@ use crate::window::Window;
 pub(super) struct Schedule {
     /// In their order.
     jobs: Vec<Entry>,
-    /// The classes of these jobs, and the memory that they need.
-    classes: Class,
+    /// Some of these jobs is no plain command.
+    has_atomic: bool,
+    /// The memory that they need.
     weight: usize,
     /// The units of each round. Each ends by itself, with its number.
     rounds: Vec<FuturesUnordered<LocalBoxFuture<'static, u64>>>,
@@ -81,7 +83,7 @@ enum Manner {
 impl Schedule {
     pub(super) fn push(&mut self, job: Job) {
         self.weight += job.weight;
-        self.classes |= job.profile.class;
+        self.has_atomic |= !job.profile.is_plain;
         self.has_changed = true;
         self.jobs.push(Entry { job: Rc::new(job), unit: None });
     }
@@ -134,7 +136,7 @@ impl Schedule {
         if client.window.has_retries() {
             return Some(self.retry_steps.next(client.window.head()));
         }
-        let is_at_head = client.window.is_settled() && self.rounds.is_empty() && self.due_messages().next().is_none();
+        let is_at_head = client.window.is_settled() && self.rounds.is_empty();
         let must_be_alone = self.jobs[0].job.is_exclusive(client.context.barrier.placement());
         (is_at_head && must_be_alone).then_some(Retry::Exclusive)
     }
@@ -156,7 +158,7 @@ impl Schedule {
         for entry in self.jobs.extract_if(.., is_over) {
             self.weight -= entry.job.weight;
         }
-        self.classes = self.jobs.iter().map(|entry| entry.job.profile.class).collect();
+        self.has_atomic = self.jobs.iter().any(|entry| !entry.job.profile.is_plain);
     }
 
     /// How many jobs are unfinished.
@@ -174,7 +176,7 @@ impl Schedule {
     }
 
     pub(super) fn jobs(&self) -> Jobs {
-        if self.is_running() { Jobs::Running(self.classes) } else { Jobs::Waiting }
+        if self.is_running() { Jobs::Running { are_plain: !self.has_atomic } } else { Jobs::Waiting }
     }
 
     /// Drops a group that waits for earlier reads, and with it its locks. The retry of such a read may need those keys.
@@ -204,9 +206,6 @@ impl Schedule {
         if !ended.is_empty() {
             ended.sort_unstable();
             self.end_units(&ended);
-        }
-        if self.due_messages().next().is_some() {
-            self.has_changed = true;
         }
     }
 
@@ -247,26 +246,18 @@ impl Schedule {
     }
 
     fn next_round(&self, client: &Client) -> Round {
-        let messages = Vec::from_iter(self.due_messages());
-        if !messages.is_empty() {
-            return Round::Free(vec![messages]);
-        }
         let context = &client.context;
         let now = Instant::now();
+        let candidates = self.candidates(client);
+        let has_messages = candidates.iter().any(|candidate| candidate.profile.publishes);
         let policy = RoundPolicy {
             order: context.config.pipeline_order,
             is_strict: context.is_strict(),
+            may_defer_messages: has_messages && may_defer_messages(&context.services),
             group_max: context.contention.group_max(now),
             script_group_max: group_backoff::CALLS_MAX,
         };
-        policy.next(&self.candidates(client), |number| may_lock(&context.services, &context.contention, &self.jobs[number].job, now))
-    }
-
-    /// The messages before which all jobs are answered. They do not wait for the end of a group, whose later replies wait for theirs.
-    fn due_messages(&self) -> impl Iterator<Item = usize> {
-        let is_ready = |job: &Job| job.profile.is_message() && job.stage.get() == Stage::Waiting;
-        let unanswered = self.jobs.iter().enumerate().filter(|(_, entry)| !entry.job.is_answered());
-        unanswered.map_while(move |(number, entry)| is_ready(&entry.job).then_some(number)).take(JOBS_MAX)
+        policy.next(&candidates, |number| may_lock(&context.services, &context.contention, &self.jobs[number].job, now))
     }
 
     /// The first jobs, as many as may be in flight together.
@@ -291,8 +282,7 @@ impl Schedule {
             }
             let is_running = unit.is_some();
             candidates.push(Waiting { number, profile: &job.profile, is_running, unit_max: job.unit_max() });
-            // No job can begin behind a running one that all have to follow.
-            if is_running && job.profile.class.followers(order).is_all() {
+            if is_running && order == PipelineOrder::All {
                 break;
             }
         }
@@ -377,8 +367,14 @@ fn may_lock(services: &Services, contention: &Contention, job: &Job, now: Instan
         None => job.places().all(|place| shards.is_well(place.shard)),
     };
     are_well
-        && (!shards.abilities().evicts || job.is_plain_read() || shards.may_lock(job.places()))
+        && (!locks_anyway || shards.may_commit(job.places()))
         && (locks_anyway || !job.profile.keys.iter().any(|key| contention.is_popular(*key, now)))
+}
+
+/// See [`RoundPolicy::may_defer_messages`].
+fn may_defer_messages(services: &Services) -> bool {
+    let shards = &services.engine.shards;
+    !shards.abilities().notifies_writes && services.upstreams.map().ids().all(|shard| shards.is_well(shard))
 }
 
 /// How many jobs a round is chosen from. That also limits the locks of a connection, and the time for which it keeps the worker and the shards.

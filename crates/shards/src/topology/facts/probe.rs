@@ -40,6 +40,8 @@ pub struct Probed {
     pub output_limit: OutputLimit,
     /// Whether it says that it sends no keyspace notifications.
     pub lacks_notifications: bool,
+    /// Whether it says that it sends them for writes, and not only for expiries, evictions and misses.
+    pub notifies_writes: bool,
 }
 
 /// What answers at a shard's address. Of several, the greatest allows the least.
@@ -182,6 +184,8 @@ async fn ask(connection: &MultiplexedConnection, facts: &ServerFacts, before: Op
     // A refused question would fill ACL LOG.
     let settings = if found.missing.contains(&"config|get") { Vec::new() } else { settings(connection).await };
     found.lacks_notifications = settings.iter().any(|(name, value)| name == NOTIFICATIONS && value.is_empty());
+    found.notifies_writes =
+        settings.iter().any(|(name, value)| name == NOTIFICATIONS && value.chars().any(|class| !"KExem".contains(class)));
     found.output_limit = OutputLimit::read(&Vec::from_iter(settings.into_iter().flat_map(<[String; 2]>::from)));
     Some(found)
 }

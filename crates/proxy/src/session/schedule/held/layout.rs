@@ -67,7 +67,7 @@ impl<'a> Layout<'a> {
         let pays = have_many_participants(independent_reads()) && 2 * independent_reads().count() >= jobs.len();
         let has_snapshot = reads == Reads::Unlocked && Optimization::UnlockedReads.is_taken(pays);
         let mut layout = Self::default();
-        for (number, job) in jobs.iter().enumerate() {
+        for (number, job) in jobs.iter().enumerate().filter(|(_, job)| !job.profile.is_message()) {
             let contents = components.contents(number);
             let whole = Portion { job: number, positions: (0..job.commands().count()).collect() };
             if contents.contains(Contents::TRANSACTION) {

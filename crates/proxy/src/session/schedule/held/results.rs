@@ -27,7 +27,10 @@ pub(super) struct Results<'a> {
     /// The next job of each chain that has not ended.
     fronts: watch::Sender<Vec<usize>>,
     is_closed: Cell<bool>,
+    /// The locks are gone, so a message could now arrive after a later write was seen.
+    is_late_for_messages: Cell<bool>,
     changed: Notify,
+    answered: Notify,
 }
 
 #[derive(Default)]
@@ -75,7 +78,9 @@ impl<'a> Results<'a> {
             early_bytes: Cell::new(0),
             fronts: watch::Sender::default(),
             is_closed: Cell::new(false),
+            is_late_for_messages: Cell::new(false),
             changed: Notify::new(),
+            answered: Notify::new(),
         }
     }
 
@@ -149,17 +154,52 @@ impl<'a> Results<'a> {
             self.changed.notified().await;
             is_last_turn = self.is_closed.get();
             let mut complete = self.take_complete(next);
-            let messages = notes::numbered(complete.iter_mut().map(|gathered| take(&mut gathered.messages)));
-            for number in executor.pass_on(messages).await {
-                complete[number].error = Some(notes::message_lost());
-            }
+            self.publish(executor, next, &mut complete).await;
             for gathered in complete {
-                let bytes: usize = gathered.replies.iter().map(Bytes::len).sum();
+                let bytes = if gathered.count == 0 { 0 } else { gathered.replies.iter().map(Bytes::len).sum() };
                 self.early_bytes.update(|early| early - bytes);
                 share.hand_over(bytes);
                 let result = gathered.into_result();
                 self.jobs[next].conclude(result, &executor.services);
                 next += 1;
+            }
+        }
+        self.answered.notify_one();
+    }
+
+    /// Waits until [`answer_in_order`](Self::answer_in_order) has ended.
+    pub(super) async fn until_answered(&self) {
+        self.answered.notified().await;
+    }
+
+    /// Lets each PUBLISH fail that is not sent yet. The messages of a script that has run cannot.
+    pub(super) fn give_up_messages(&self) {
+        self.is_late_for_messages.set(true);
+    }
+
+    /// Sends the messages of the `complete` jobs in their order. The first of these has the number `first`.
+    async fn publish(&self, executor: &Executor, first: usize, complete: &mut [Gathered]) {
+        let message = |at: usize| self.jobs[first + at].plans[0].message().filter(|_| self.jobs[first + at].profile.is_message());
+        let senders = Vec::from_iter((0..complete.len()).filter(|at| !complete[*at].messages.is_empty() || message(*at).is_some()));
+        for run in senders.chunk_by(|one, next| message(*one).is_some() == message(*next).is_some()) {
+            let requests = Vec::from_iter(run.iter().filter_map(|at| message(*at)).map(|message| message.request.clone()));
+            if requests.is_empty() {
+                let notes = notes::numbered(run.iter().map(|at| take(&mut complete[*at].messages)));
+                for number in executor.pass_on(notes).await {
+                    complete[run[number]].error = Some(notes::message_lost());
+                }
+                continue;
+            }
+            let results = if self.is_late_for_messages.get() {
+                vec![Err(ExecError::LockWait); run.len()]
+            } else {
+                Box::pin(executor.services.pubsub.publish(&requests, executor.proto)).await
+            };
+            for (at, result) in run.iter().zip(results) {
+                match result {
+                    Ok(reply) => complete[*at].replies.push(reply),
+                    Err(error) => complete[*at].error = Some(error),
+                }
             }
         }
     }
