@@ -8,9 +8,9 @@
 //!
 //! The scheduler's own [`RoundPolicy`] chooses the group and the chains, and its [`Components`] say which requests share the commit. The
 //! model supplies the shards and the steps of a group. A commit is one step here, which the main model justifies.
-//! `routes` covers how requests start and are tried again, and `reads` the reads that take no lock.
+//! `routes` covers how requests start and are tried again, and `ahead` several rounds that are under way together.
 
-mod reads;
+mod ahead;
 mod routes;
 
 use stateright::{Checker, HasDiscoveries, Model, Property};
@@ -412,7 +412,14 @@ fn chained_at(shard: usize) -> UnitKind {
 }
 
 fn policy(order: PipelineOrder) -> RoundPolicy {
-    RoundPolicy { order, is_strict: true, may_defer_messages: true, group_max: usize::MAX, script_group_max: usize::MAX }
+    RoundPolicy {
+        order,
+        is_strict: true,
+        may_lock_ahead: false,
+        may_defer_messages: true,
+        group_max: usize::MAX,
+        script_group_max: usize::MAX,
+    }
 }
 
 /// The kind of a transaction over both shards.

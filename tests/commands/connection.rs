@@ -108,7 +108,7 @@ fn muted_requests_of_each_kind_keep_their_places_among_the_others() {
 #[test]
 fn muted_requests_are_pipelined_and_stay_muted_when_they_are_sent_again() {
     let shards = Shards::fixed(Flavor::main(), 2);
-    let weft = Weft::setup(&shards).set("transactions.lock_wait_timeout_ms", 600_000).start();
+    let weft = Weft::setup(&shards).set("pipeline_order", "none").set("transactions.lock_wait_timeout_ms", 600_000).start();
     let [locked, free] = [0, 1].map(|shard| shards.key_on(shard, "k"));
     let mut client = weft.client();
     shards.lock(&locked, "1-1-1-1", 99_999_999_999_999);

@@ -127,6 +127,20 @@ fn requests_with_steps_of_their_own_keep_the_order_of_their_keys() {
 }
 
 #[test]
+fn a_computed_key_keeps_its_order_without_an_order_between_keys() {
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
+    let weft = setup(&shards, "none").start();
+    let (mut client, [declared, computed]) = (weft.client(), [0, 1].map(|shard| shards.key_on(shard, "k")));
+    let in_branch = "if(redis.call('INCR',KEYS[1])>0)then--[[]]redis.call('INCR',ARGV[1])end";
+    for call in [STRAY, in_branch].map(|script| format!("EVAL {script} 1 {declared} {computed}")) {
+        for request in [call.clone(), format!("MULTI; {call}; EXEC")].iter().cycle().take(10) {
+            client.must_ok(&["SET", &computed, "0"]);
+            assert_eq!(pipeline(&mut client, [format!("{request}; GET {computed}")]).pop(), Some("1".into()), "{request}");
+        }
+    }
+}
+
+#[test]
 fn an_undeclared_key_keeps_its_order_at_a_single_server() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 1);
     let weft = setup(&shards, "all").start();
@@ -153,6 +167,7 @@ fn requests_of_each_kind_share_their_round_trips() {
         "MGET @a @b @c".to_owned(),
         "SET @ 1; GET @".to_owned(),
         "SET @ 1; PUBLISH news @".to_owned(),
+        "EVAL redis.call('INCR',KEYS[1])redis.call('PUBLISH','news','') 1 @".to_owned(),
         "SET @ 1; LPUSH queue @".to_owned(),
     ];
     for mode in Mode::ALL {

@@ -78,16 +78,11 @@ pub(super) fn suiting(name: &str) -> Vec<Work> {
         }
         "chains" => vec![one_connection("64 scripts of one key in flight, 1 ms away", EvalSha(A), Draw::HotKey)],
         "held_pipelines" => vec![one_connection("64 scripts of a key each in flight, 1 ms away", EvalSha(A), Draw::Apart(3))],
-        "unlocked_reads" => {
-            let steps: Vec<Step> = [EvalSha(A)].into_iter().chain((1..10).map(Get)).collect();
-            vec![work("60 requests in flight: nine GETs to one script", &[&steps], Draw::Apart(3)).pipelined(6).through(1, 1).in_cluster()]
+        "shared_holds" => {
+            let sets = || work("SET, pipelines of 16", &[&[Set(A)]], Draw::Apart(3)).pipelined(16);
+            vec![sets(), sets().in_cluster()]
         }
-        "merged_chains" => {
-            let scripts = work("64 scripts of a key each in flight", &[&[EvalSha(A)]], Draw::Apart(3));
-            let sets = work("64 SETs in flight, `pipeline_order: all`", &[&[Set(A)]], Draw::Apart(3));
-            vec![scripts.pipelined(64).through(1, 1), sets.pipelined(64).through(1, 1).ordered("all").in_cluster()]
-        }
-        "head_start" => {
+        "lock_ahead" => {
             let steps = [Get(0), EvalSha(1), EvalSha(2), EvalSha(3), EvalSha(4), EvalSha(5)];
             vec![work("a pipeline of a GET and five scripts, 1 ms away", &[&steps], Draw::Apart(3)).through(1, 1).distant()]
         }
@@ -134,9 +129,8 @@ pub(super) fn counters(name: &str) -> &'static [&'static str] {
         "parking" => &["parked_watch"],
         "chains" => &["chain"],
         "held_pipelines" => &["held_pipeline"],
-        "unlocked_reads" => &["unlocked_read"],
-        "merged_chains" => &["merged_chains"],
-        "head_start" => &["head_start"],
+        "shared_holds" => &["shared_hold"],
+        "lock_ahead" => &["lock_ahead"],
         "repeats_together" => &["repeated_together"],
         "convoys" => &["convoy"],
         "turnstiles" => &["turnstile"],

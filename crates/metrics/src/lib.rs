@@ -452,12 +452,10 @@ counters! {
     WayChain = "weft_ways_total" r#"way="chain""#;
     /// Groups of a client's requests that have kept their order under locks.
     WayHeldPipeline = "weft_ways_total" r#"way="held_pipeline""#;
-    /// Reads of such groups that have needed no lock.
-    WayUnlockedRead = "weft_ways_total" r#"way="unlocked_read""#;
-    /// Requests that have carried several chains of such a group.
-    WayMergedChains = "weft_ways_total" r#"way="merged_chains""#;
-    /// Such groups that have begun to take their locks while earlier reads were in flight.
-    WayHeadStart = "weft_ways_total" r#"way="head_start""#;
+    /// Holds that several chains of such groups have shared.
+    WaySharedHold = "weft_ways_total" r#"way="shared_hold""#;
+    /// Rounds that have begun while earlier ones of their connection were under way.
+    WayLockAhead = "weft_ways_total" r#"way="lock_ahead""#;
     /// Plain commands that had met a lock or a redirect went again in one step.
     WayRepeatedTogether = "weft_ways_total" r#"way="repeated_together""#;
     /// A plain command has followed a write through a latch.

@@ -353,7 +353,6 @@ impl Session {
 
     /// The same before the task handles `event`.
     fn prepare_to_await(&mut self, event: &Event) {
-        self.scheduler.suspend();
         self.show_wait();
         let running = match event {
             Event::Exclusive(pending) => self.intake.memory_of(&self.transaction, pending),

@@ -8,12 +8,14 @@
 //! | [`route`] | how a request starts: in the proxy, directly, as a job of the scheduler, or exclusively |
 //! | [`lane`] | whether a request may be in flight beside the direct ones before it |
 //! | [`round`], with [`profile`] and [`components`] | which jobs run next, and whether they lock their keys first |
+//! | [`progress`] | when a round may be sent behind others, and when it may go again |
 //! | [`retry`] | how a request that has not run is tried again |
 
 pub mod components;
 pub mod lane;
 mod predecessors;
 pub mod profile;
+pub mod progress;
 pub mod retry;
 pub mod round;
 pub mod route;

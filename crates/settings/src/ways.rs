@@ -54,12 +54,10 @@ optimizations! {
     Chains = "chains";
     /// A connection's requests for several participants keep their order by locks, and run at once.
     HeldPipelines = "held_pipelines";
-    /// The reads among these requests take a snapshot instead of locks.
-    UnlockedReads = "unlocked_reads";
-    /// The chains that these requests have at one shard go as one request.
-    MergedChains = "merged_chains";
-    /// These requests take their locks while earlier reads are still in flight.
-    HeadStart = "head_start";
+    /// The pipelines of a worker share one hold at each shard, and one script that runs their plain commands and releases their locks.
+    SharedHolds = "shared_holds";
+    /// A pipeline takes its locks while earlier requests of its connection are still under way.
+    LockAhead = "lock_ahead";
     /// The commands of a pipeline that has met a lock are sent again together.
     RepeatsTogether = "repeats_together";
     /// The commands that wait for a key follow the first write that gets through.

@@ -15,6 +15,7 @@ use weft_shards::upstream::Upstreams;
 
 use crate::coordinator::{Attempts, COMMANDS_AT_ONCE};
 use crate::group::{Admitted, Groups};
+use crate::hold::shared::SharedHolds;
 use crate::keyspace::Keyspace;
 use crate::outcome::{ExecError, Executed, require};
 use crate::protocol::part::{Parts, divide, divide_if};
@@ -54,6 +55,8 @@ pub struct Engine {
     pub watches: Rc<Watches>,
     /// Reads over several participants.
     pub snapshots: Rc<Snapshots>,
+    /// Locks that keep the order of pipelines.
+    pub shared_holds: Rc<SharedHolds>,
     /// Commands about all keys.
     pub keyspace: Keyspace,
     /// What clients may send.
@@ -84,6 +87,7 @@ impl Engine {
             recovery,
             watches: Rc::new(Watches::new(Rc::clone(&waits))),
             snapshots,
+            shared_holds: Rc::new(SharedHolds::new(Rc::clone(&waits))),
             keyspace: Keyspace::new(Rc::clone(&waits)),
             limits: Limits {
                 bulk_bytes_max: u32::try_from(config.limits.bulk_bytes_max).unwrap_or(u32::MAX),

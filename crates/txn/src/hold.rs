@@ -28,7 +28,7 @@
 mod bundles;
 mod group;
 mod one_phase;
-mod several;
+pub mod shared;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,7 +39,7 @@ use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use futures::{StreamExt as _, stream};
 use tokio::task::AbortHandle;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use weft_metrics::Counter;
 use weft_redis::resp::{Proto, Request, error_reply};
 use weft_routing::route::{Place, Routed, Site};
@@ -203,6 +203,14 @@ impl Hold {
                 waits.await_resolution(&batches[at].1, owner, deadline).await?;
             }
         }
+    }
+
+    /// Holds the keys of `parts` for requests that can go one by one instead. So it waits for half a lease at most.
+    pub async fn briefly(waits: &Rc<Waits>, parts: &Parts) -> Option<Self> {
+        let shards = &waits.shards;
+        let batches = batches(shards, shards.locks_of(parts).ok()?).ok()?;
+        let waiting = Waiting::until(Instant::now() + shards.config.lock_wait_timeout);
+        timeout(shards.config.lease / 2, Self::acquire(waits, batches, Bundling::Always, waiting)).await.ok()?.ok()
     }
 
     /// Holds each key at its place, exclusively if its flag is true.

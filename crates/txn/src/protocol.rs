@@ -55,6 +55,7 @@ pub mod protect;
 pub mod reapply;
 pub mod renewal;
 pub mod runs;
+pub(super) mod shared_hold;
 pub mod snapshot;
 pub mod tear;
 pub mod unlock;

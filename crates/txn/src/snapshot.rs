@@ -17,7 +17,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 use weft_redis::resp::{Proto, Request, Value};
 use weft_routing::route::Routed;
@@ -71,22 +71,6 @@ impl Snapshots {
         self.read_or_lock(commands, proto, Effort::WithLocks).await?.ok_or(ExecError::LockWait)
     }
 
-    /// Like [`read`](Self::read), but `None` where that would take locks.
-    pub async fn try_read(&self, commands: Vec<Routed>, proto: Proto) -> Result<Option<Vec<Bytes>>, ExecError> {
-        self.read_or_lock(commands, proto, Effort::WithoutLocks).await
-    }
-
-    /// Reads at once, and validates only after the `signal`. So the replies are those of a moment after it. Returns `None` if this one
-    /// attempt fails.
-    pub async fn try_read_after(&self, commands: &[Routed], proto: Proto, signal: oneshot::Receiver<()>) -> Option<Vec<Bytes>> {
-        if commands.iter().any(|command| tells_of_consumers(command) || command.spec.name == "dump") {
-            return None;
-        }
-        let reads = shares::sorted(commands);
-        let shares = Shares::of(&reads, self.connections_max, self.shards.abilities().keep_to_one_slot())?;
-        self.attempt(&shares, proto, Some(signal)).await.ok()?
-    }
-
     async fn read_or_lock(&self, commands: Vec<Routed>, proto: Proto, effort: Effort) -> Result<Option<Vec<Bytes>>, ExecError> {
         // A read that waits for a silent shard would keep connections of the healthy ones from other clients.
         if self.shards.is_unhealthy(commands.iter().map(|command| &command.place), Need::Replies) {
@@ -100,12 +84,12 @@ impl Snapshots {
         if !commands.iter().any(tells_of_consumers)
             && let Some(shares) = Shares::of(&reads, self.connections_max, self.shards.abilities().keep_to_one_slot())
         {
-            let mut replies = self.attempt(&shares, proto, None).await?;
+            let mut replies = self.attempt(&shares, proto).await?;
             if replies.is_none() && effort != Effort::OneTry {
                 reply_room::start_over();
                 // A transaction was in the way. With the latches, no other one of this process will be.
                 latched = Some(Box::pin(self.latch(&divide(commands.clone()), Need::Replies, &mut deadline)).await?);
-                replies = self.attempt(&shares, proto, None).await?;
+                replies = self.attempt(&shares, proto).await?;
             }
             if let Some(replies) = replies
                 && commands.iter().zip(&replies).all(|(command, reply)| command.spec.name != "dump" || is_watchable_reply(reply))
@@ -121,12 +105,7 @@ impl Snapshots {
     }
 
     /// Makes the two round trips. Returns `None` if a key has changed, is locked or has moved, or if a connection broke.
-    async fn attempt(
-        &self,
-        shares: &Shares<'_>,
-        proto: Proto,
-        signal: Option<oneshot::Receiver<()>>,
-    ) -> Result<Option<Vec<Bytes>>, ExecError> {
+    async fn attempt(&self, shares: &Shares<'_>, proto: Proto) -> Result<Option<Vec<Bytes>>, ExecError> {
         let turn = if shares.most_at_one_shard > 1 { Box::pin(self.large_turn(shares.most_at_one_shard)).await? } else { None };
         let Some(mut conns) = self.lease(shares, proto).await? else { return Ok(None) };
         let begun = join_all(shares.each.iter().zip(&mut conns).map(|(share, leased)| self.begin(share, leased))).await;
@@ -142,11 +121,6 @@ impl Snapshots {
             snapshots.push(snapshot);
         }
         if snapshots.len() < conns.len() {
-            return Ok(None);
-        }
-        if let Some(signal) = signal
-            && signal.await.is_err()
-        {
             return Ok(None);
         }
 

@@ -1,18 +1,19 @@
-//! Pipelines that lock their keys: their requests share what they can, and many reads take no lock.
+//! Pipelines that lock their keys: their requests share what they can, with each other and with other clients.
 //!
 //! A pipeline that does not get its locks quickly goes without any. So each test checks the replies of every pipeline, and goes on until
-//! one has held its keys. Each such failure also halves the next groups, so the tests that need a whole pipeline in one group are timed.
+//! one has held its keys. A slow shard also halves the next groups, so the tests that need a whole pipeline in one group are timed.
 
 use super::{COUNT, FAIL, OWNER, counts, keys, pipeline, send, setup, statistic};
-use crate::support::{Administered, Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Setup, Shards, Way, eventually};
-
-/// A weft whose groups take a snapshot even at few participants.
-fn with_snapshots(shards: &Shards) -> Setup {
-    setup(shards, "all").env("WEFT_WAYS", "unlocked_reads=on")
-}
+use crate::support::{Administered, Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Shards, Way, eventually};
 
 fn calls(shards: &Shards, command: &str) -> usize {
     shards.servers().iter().map(|server| server.calls(command)).sum()
+}
+
+/// The locks, lock sets and lists of holds.
+fn locks(shards: &Shards) -> Vec<(usize, String)> {
+    let is_lock = |name: &str| name.contains("x:") || name.contains("s:") || name.ends_with(['g', 'h']);
+    shards.internal_keys().into_iter().filter(|(_, name)| is_lock(name)).collect()
 }
 
 fn receive(client: &mut Client, count: usize) -> Vec<Reply> {
@@ -24,77 +25,108 @@ fn scripts_and_reads(counters: &[String], values: &[String]) -> Vec<String> {
     counts(counters).flat_map(|script| [script].into_iter().chain(values.iter().map(|key| format!("GET {key}")))).collect()
 }
 
-#[cfg_attr(not(feature = "all-tests"), ignore = "needs a quiet machine")]
 #[test]
-fn reads_between_scripts_take_no_locks_and_see_the_writes_before_them() {
+fn reads_between_scripts_see_the_writes_before_them() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::main(), 3);
-        let weft = with_snapshots(&shards).start();
-        let mut client = weft.client();
+        let admin = Administered::with(setup(&shards, "all"));
+        let mut client = admin.weft.client();
         let counters = keys(&shards, "count", 3);
         let mut values = keys(&shards, "value", 30);
         pipeline(&mut client, values.iter().map(|key| format!("SET {key} {key}")));
         values.push(counters[1].clone());
         client.must_ok(&["SET", &counters[1], "0"]);
         let mut turn = 0;
-        eventually(PATIENCE, "only the counters are locked", || {
+        eventually(PATIENCE, "pipelines hold their keys", || {
             turn += 1;
-            let before = calls(&shards, "hset");
             let replies = pipeline(&mut client, scripts_and_reads(&counters, &values));
             for (number, replies) in replies.chunks(32).enumerate() {
                 assert_eq!(replies[0], Reply::Integer(turn));
                 assert_eq!(replies[1..31], Vec::from_iter(values[..30].iter().map(|key| Reply::from(key.as_str()))));
                 assert_eq!(replies[31].text(), Some((turn - i64::from(number == 0)).to_string()));
             }
-            turn > 2 && calls(&shards, "hset") == before + 3
+            admin.metric("weft_ways_total{way=\"held_pipeline\"}") > 4.0
         });
     }
 }
 
-#[cfg_attr(not(feature = "all-tests"), ignore = "needs a quiet machine")]
 #[test]
-fn reads_spend_a_round_trip_on_a_snapshot_only_at_many_participants() {
+fn a_locked_key_holds_back_only_the_requests_behind_it_on_its_own_connection() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::main(), 3);
+        let weft = setup(&shards, "all").start();
+        let [mut blocked, mut stranger, mut other] = [(); 3].map(|()| weft.client());
+        let [own, foreign] = ["own", "foreign"].map(|prefix| keys(&shards, prefix, 12));
+        let increments = |keys: &[String]| Vec::from_iter(keys.iter().map(|key| format!("INCR {key}")));
+        for (client, keys) in [(&mut blocked, &own), (&mut stranger, &foreign)] {
+            pipeline(client, increments(keys));
+        }
+        shards.lock(&own[6], OWNER, u64::MAX / 2);
+        send(&mut blocked, increments(&own));
+        assert_eq!(pipeline(&mut stranger, increments(&foreign)), vec![Reply::Integer(2); 12]);
+        assert_eq!(receive(&mut blocked, 6), vec![Reply::Integer(2); 6]);
+        // These wait for the locks that the blocked client has taken ahead, which it has to give back.
+        for key in &own[7..] {
+            other.must_bulk(&["GET", key], "1");
+        }
+        shards.unlock(&own[6], OWNER);
+        assert_eq!(receive(&mut blocked, 6), vec![Reply::Integer(2); 6]);
+        eventually(PATIENCE, "no lock is left", || locks(&shards).is_empty());
+    }
+}
+
+#[test]
+fn clients_that_share_a_hold_and_their_keys_lose_no_write() {
+    for (mode, policy) in
+        [(Mode::Static, "noeviction"), (Mode::Cluster, "noeviction"), (Mode::Static, "allkeys-lru"), (Mode::Static, "allkeys-lfu")]
+    {
+        let shards = Shards::start_with(mode, Flavor::main(), 3, &["--maxmemory-policy", policy]);
         let admin = Administered::with(setup(&shards, "all"));
-        let mut client = admin.weft.client();
-        let requests = scripts_and_reads(&keys(&shards, "count", 3), &keys(&shards, "value", 12));
+        let mut clients = [(); 6].map(|()| admin.weft.client());
         let mut turn = 0;
         eventually(PATIENCE, "pipelines hold their keys", || {
             turn += 1;
-            let mut replies = pipeline(&mut client, requests.clone());
-            replies.retain(|reply| *reply != Reply::Nil);
-            assert_eq!(replies, vec![Reply::Integer(turn); 3]);
-            let held = admin.metric("weft_ways_total{way=\"held_pipeline\"}");
-            let unlocked = admin.metric("weft_ways_total{way=\"unlocked_read\"}");
-            held > 8.0 && (unlocked > 0.0) == (mode == Mode::Cluster)
+            let [read, written] = ["read", "written"].map(|prefix| keys(&shards, &format!("{prefix}{turn}-"), 3));
+            for (number, client) in clients.iter_mut().enumerate() {
+                let own = keys(&shards, &format!("own{number}-"), 3);
+                send(client, (0..3).map(|at| format!("SET {0} {turn}; GET {1}; GET {0}; INCR {2}", own[at], read[at], written[at])));
+            }
+            for replies in clients.iter_mut().flat_map(|client| Vec::from_iter((0..3).map(|_| receive(client, 4)))) {
+                assert_eq!(replies[..3], [Reply::ok(), Reply::Nil, turn.to_string().as_str().into()]);
+            }
+            assert_eq!(pipeline(&mut clients[0], written.iter().map(|key| format!("GET {key}"))), ["6"; 3].map(Reply::from));
+            admin.metric("weft_ways_total{way=\"held_pipeline\"}") > 20.0
         });
+        eventually(PATIENCE, "no lock is left", || locks(&shards).is_empty());
     }
 }
 
 #[test]
-fn a_read_sees_what_was_written_before_an_earlier_script_had_its_lock() {
+fn a_request_whose_hold_is_lost_never_takes_effect_after_a_later_one() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 3);
     let proxy = FaultProxy::start(shards.servers()[0].address());
-    let weft = with_snapshots(&shards).through(&proxy, &shards.servers()[0]).start();
-    let [mut client, mut direct] = [weft.client(), shards.servers()[1].client()];
-    let value = shards.key_on(1, "value");
-    let requests = scripts_and_reads(&keys(&shards, "count", 3), &vec![value.clone(); 4]);
-    eventually(PATIENCE, "the group has read before its locks", || {
-        pipeline(&mut client, requests.clone());
-        direct.must_ok(&["SET", &value, "old"]);
-        let watches = shards.servers()[1].calls("watch");
-        proxy.set(Way::Requests, "count0", Fault::Hold);
-        let sent = send(&mut client, requests.clone());
+    let weft = setup(&shards, "all").through(&proxy, &shards.servers()[0]).start();
+    let [mut client, mut direct] = [weft.client(), shards.servers()[0].client()];
+    let mut turn = 0;
+    eventually(PATIENCE, "a pipeline loses its hold", || {
+        turn += 1;
+        let keys = keys(&shards, &format!("k{turn}-"), 9);
+        let writes = |value: &str| Vec::from_iter(keys.iter().map(|key| format!("SET {key} {value}")));
+        pipeline(&mut client, writes("former"));
+        proxy.set(Way::Requests, "latter", Fault::Hold);
+        send(&mut client, writes("latter"));
         proxy.must_spring();
-        let has_read = shards.servers()[1].calls("watch") > watches;
-        direct.must_ok(&["SET", &value, "new"]);
+        let is_held = direct.call(&["EXISTS", &shards.lock_of(&keys[0])]) == Reply::Integer(1);
+        direct.call("DEL __weft:g");
         proxy.release();
-        for replies in receive(&mut client, sent).chunks(5) {
-            assert_eq!(replies[1..], ["new"; 4].map(Reply::from));
+        let replies = receive(&mut client, 9);
+        for (key, reply) in keys.iter().zip(&replies) {
+            let has_failed = matches!(reply, Reply::Error(text) if text.starts_with("LOCKWAIT"));
+            client.must_bulk(&["GET", key], if has_failed { "former" } else { "latter" });
         }
-        has_read
+        is_held && matches!(replies[0], Reply::Error(_))
     });
+    eventually(PATIENCE, "no lock is left", || locks(&shards).is_empty());
 }
 
 #[test]
@@ -102,13 +134,13 @@ fn no_script_passes_a_read_that_meets_a_lock() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::main(), 3);
         for is_first in [true, false] {
-            let weft = with_snapshots(&shards).start();
+            let weft = setup(&shards, "all").start();
             let [mut client, mut other] = [weft.client(), weft.client()];
             let counters = keys(&shards, &format!("count-{is_first}"), 6);
             let values = keys(&shards, "value", 6);
             let locked = shards.key_on(1, "locked");
             let mut requests = scripts_and_reads(&counters, &values);
-            // At the front, these reads take the direct route while the group takes its locks.
+            // At the front, the first read goes without a lock while the others take theirs.
             requests.insert(usize::from(!is_first), format!("GET {locked}; GET {}", counters[1]));
             pipeline(&mut client, requests.clone());
             shards.lock(&locked, OWNER, u64::MAX / 2);
@@ -180,7 +212,7 @@ fn a_held_write_waits_for_a_lock_that_stands_in_for_a_watch() {
     for (prefix, shape) in [("script", format!("EVAL {COUNT} 1 @")), ("multi", "MULTI; INCR @; EXEC".to_owned())] {
         let mut turn = 0;
         eventually(PATIENCE, "a pipeline holds its keys", || {
-            // Each turn needs new keys: once weft has found a key locked, it keeps that key out of groups for half a minute.
+            // Each turn needs new keys: once weft has found a key locked, it keeps that key out of groups for a while.
             turn += 1;
             let keys = keys(&shards, &format!("{prefix}{turn}-"), 9);
             let requests = Vec::from_iter(keys.iter().map(|key| shape.replace('@', key)));

@@ -1,7 +1,7 @@
 //! Pipelined transactions publish their messages once, in order, and only if they are applied.
 
 use super::{COUNT, ORDERS, OWNER, pipeline, send, setup, statistic};
-use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, Shards, eventually};
+use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Shards, Way, eventually};
 
 fn subscribe(mut client: Client) -> Client {
     client.call("SUBSCRIBE news");
@@ -129,6 +129,31 @@ fn a_later_write_does_not_overtake_a_message() {
             assert_eq!(texts, ["ready", "set"].repeat(10), "{mode:?}, {request}");
         }
     }
+}
+
+#[test]
+fn no_client_sees_a_write_before_the_message_that_came_before_it() {
+    let shards = Shards::start(Mode::Static, Flavor::main(), 3);
+    let proxy = FaultProxy::start(shards.servers()[0].address());
+    let weft = setup(&shards, "all").through(&proxy, &shards.servers()[0]).set("transactions.lease_ms", 60_000).start();
+    let [mut client, mut direct] = [weft.client(), shards.servers()[1].client()];
+    let mut subscriber = subscribe(shards.servers()[0].client());
+    let mut turn = 0;
+    eventually(PATIENCE, "a pipeline runs a write under its lock before the message", || {
+        turn += 1;
+        let [first, second, flag] =
+            [(1, "first"), (2, "second"), (1, "flag")].map(|(at, name)| shards.key_on(at, &format!("{name}{turn}")));
+        proxy.set(Way::Requests, "ready", Fault::Hold);
+        send(&mut client, [format!("SET {first} 1; SET {second} 1; SET {first} 2; SET {second} 2; PUBLISH news ready; SET {flag} 1")]);
+        proxy.must_spring();
+        let is_written = direct.call(&["EXISTS", &flag]) == Reply::Integer(1);
+        let is_locked = direct.call(&["EXISTS", &shards.lock_of(&flag)]) == Reply::Integer(1);
+        assert!(is_locked || !is_written);
+        proxy.release();
+        assert_eq!(subscriber.receive(), Reply::array(["message", "news", "ready"]));
+        assert_eq!([(); 6].map(|()| client.receive())[4..], [Reply::Integer(1), Reply::ok()]);
+        is_written
+    });
 }
 
 #[test]

@@ -1,7 +1,12 @@
 //! Writes to many slots of a node in one script call: each is applied once and in order, whatever happens to the others.
 
 use super::*;
-use crate::support::{PATIENCE, Server, encode, eventually};
+use crate::support::{PATIENCE, Server, Setup, encode, eventually};
+
+/// A weft that sends a pipeline's writes to many slots directly.
+fn unordered(shards: &Shards) -> Setup {
+    Weft::setup(shards).set("pipeline_order", "none")
+}
 
 /// Keys in many slots of the first node.
 fn many_keys(shards: &Shards) -> Vec<String> {
@@ -37,7 +42,7 @@ fn script_calls(server: &Server) -> usize {
 fn a_pipeline_is_one_call_that_replicas_follow_also_after_the_script_was_forgotten() {
     for flavor in [Flavor::Redis7, Flavor::Redis8, Flavor::Valkey] {
         let shards = Shards::cluster(flavor, 2);
-        let (weft, replica, node) = (Weft::start(&shards), shards.replica_of(0, flavor), &shards.servers()[0]);
+        let (weft, replica, node) = (unordered(&shards).start(), shards.replica_of(0, flavor), &shards.servers()[0]);
         let (mut client, keys) = (weft.client(), many_keys(&shards));
         must_do_round(&mut client, &keys, 1);
         node.client().must_ok("SCRIPT FLUSH");
@@ -54,7 +59,7 @@ fn a_pipeline_is_one_call_that_replicas_follow_also_after_the_script_was_forgott
 #[test]
 fn a_lock_holds_back_only_the_writes_to_its_key() {
     let shards = Shards::cluster(Flavor::main(), 2);
-    let weft = Weft::setup(&shards).set("transactions.lock_wait_timeout_ms", PATIENCE.as_millis()).start();
+    let weft = unordered(&shards).set("transactions.lock_wait_timeout_ms", PATIENCE.as_millis()).start();
     let (mut client, mut direct, keys) = (weft.client(), shards.servers()[0].client(), many_keys(&shards));
     shards.lock(&keys[20], "1-1-1-1", 9_999_999_999_999);
     send_round(&mut client, &keys);
@@ -69,7 +74,7 @@ fn a_lock_holds_back_only_the_writes_to_its_key() {
 fn sets_around_one_that_is_locked_or_denied_are_applied() {
     for (flavor, proto) in [(Flavor::Redis7, 2), (Flavor::Redis8, 3), (Flavor::Valkey, 3)] {
         let shards = Shards::cluster(flavor, 2);
-        let weft = Weft::setup(&shards).set("transactions.lock_wait_timeout_ms", PATIENCE.as_millis()).start();
+        let weft = unordered(&shards).set("transactions.lock_wait_timeout_ms", PATIENCE.as_millis()).start();
         let (mut client, mut direct, mut keys) = (weft.client(), shards.servers()[0].client(), many_keys(&shards));
         client.call(&format!("HELLO {proto}"));
         direct.must_ok("ACL SETUSER default resetkeys ~k* ~__weft:*");
@@ -92,7 +97,7 @@ fn sets_around_one_that_is_locked_or_denied_are_applied() {
 #[test]
 fn no_write_is_lost_while_some_of_the_slots_move_in_one_piece() {
     let shards = Shards::cluster(Flavor::Valkey, 2);
-    let weft = Weft::start(&shards);
+    let weft = unordered(&shards).start();
     let (mut client, keys) = (weft.client(), many_keys(&shards));
     let [mut source, mut target] = [0, 1].map(|node| shards.servers()[node].client());
     let (id, mut rounds) = (target.call("CLUSTER MYID").text().unwrap(), 1..);

@@ -21,7 +21,11 @@ impl Congested {
         if mode == Mode::Cluster {
             shards.announce(&wires);
         }
-        let setup = Weft::setup(&shards).set("workers", 1).set("isolation", isolation).set("upstream.reply_timeout_ms", 60_000);
+        let setup = Weft::setup(&shards)
+            .set("pipeline_order", "none")
+            .set("workers", 1)
+            .set("isolation", isolation)
+            .set("upstream.reply_timeout_ms", 60_000);
         let weft = if mode == Mode::Cluster { setup } else { setup.through(&wires[0], &shards.servers()[0]) }.start();
         let (mut reader, large) = (weft.client(), shards.key_on(0, "large"));
         shards.servers()[0].client().must_ok(&["SET", &large, &value()]);

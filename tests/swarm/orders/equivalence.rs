@@ -34,7 +34,7 @@ fn no_optimization_changes_an_answer_on_a_cluster() {
 
 /// The labels of `weft_ways_total` for the batches that both topologies have.
 const BATCHES: [&str; 9] =
-    ["shared_snapshot", "group", "script_group", "chain", "held_pipeline", "unlocked_read", "repeated_together", "convoy", "direct_call"];
+    ["shared_snapshot", "group", "script_group", "chain", "held_pipeline", "shared_hold", "repeated_together", "convoy", "direct_call"];
 
 /// How many clients send how many requests each, and how many of these in one write.
 const LOADS: [(usize, usize, usize); 4] = [(1, 12, 1), (1, 48, usize::MAX), (12, 4, 1), (4, 16, usize::MAX)];

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use weft_redis::resp::{Pieces, Request, Value};
+use weft_txn::protocol::bundle::Unlocking;
 use weft_txn::protocol::forget::{self, Age};
 use weft_txn::protocol::prepare::Requires;
 use weft_txn::protocol::{bundle, hold, unlock};
@@ -27,7 +28,10 @@ fn calls(step: &str, terms: &Terms, batch: &Batch) -> [Pieces; 2] {
             commit::bundle(terms, &[(batch, prepares(Requires::Free).batch_offsets[0])]),
         ],
         "abort" => [abort::request(tid, at, keys), abort::bundle(tid, &[batch])],
-        _ => [unlock::request(tid, at, keys), bundle::unlocks(tid, &[batch], step == "unlock-intact")],
+        _ => [
+            unlock::request(tid, at, keys),
+            bundle::unlocks(tid, &[batch], if step == "unlock-intact" { Unlocking::Intact } else { Unlocking::Unsure }),
+        ],
     }
 }
 
@@ -139,7 +143,7 @@ fn a_bundle_leaves_the_locks_of_other_transactions() {
                 shard.call(&unlock::request(own.tid, &held.participant, &[]));
             }
             assert!(takes(&mut shard, "hold", &other, &batch(keys, &[])));
-            assert_eq!(shard.call(&bundle::unlocks(own.tid, &[&held], true)), "*1\r\n:1\r\n");
+            assert_eq!(shard.call(&bundle::unlocks(own.tid, &[&held], Unlocking::Intact)), "*1\r\n:1\r\n");
             assert_eq!(contents(&mut shard), expected, "{keys}");
         }
     });

@@ -17,6 +17,7 @@
 //! | `rounds` | keeps the unfinished jobs, and begins the next retry or round |
 //! | `planned` | describes a job for the [policy](weft_routing::order::round) that chooses a round |
 //! | `unit`, `held` | run a round: without locks, or under them |
+//! | `turn` | lets a round wait until the one before it is locked or answered |
 //! | `retry` | makes a unit of direct requests that have met a lock |
 //! | `contention` | which keys are better left unlocked |
 //! | `share` | the memory of jobs that run |
@@ -28,6 +29,7 @@ mod planned;
 mod retry;
 mod rounds;
 mod share;
+mod turn;
 mod unit;
 
 use std::task::{Context, Poll};
@@ -116,13 +118,6 @@ impl Scheduler {
             schedule.end_retries(&client.window);
         }
         self.drop_finished_schedule(client);
-    }
-
-    /// Notes that the session will not poll for a while. A group must not keep locks meanwhile that it has taken early.
-    pub(super) fn suspend(&mut self) {
-        if let Some(schedule) = &mut self.schedule {
-            schedule.cancel_head_start();
-        }
     }
 
     /// Whether there are neither jobs nor retries.

@@ -29,8 +29,6 @@ bitflags::bitflags! {
         const SCRIPT = 1 << 1;
         /// A request that changes nothing.
         const READ = 1 << 2;
-        /// A request that may change something.
-        const WRITE = 1 << 3;
     }
 }
 
@@ -47,7 +45,6 @@ impl Components {
         contents.set(Contents::TRANSACTION, matches!(profile.unit_kind, UnitKind::TwoPhase(_)));
         contents.set(Contents::SCRIPT, profile.is_script);
         contents.set(Contents::READ, !profile.writes);
-        contents.set(Contents::WRITE, profile.writes);
         self.nodes.push(Node { parent: number, contents });
         for key in &profile.keys {
             let user = *self.users.entry(*key).or_insert(number);

@@ -102,6 +102,11 @@ impl Profile {
         self.publishes && !self.is_message()
     }
 
+    /// Whether it needs no key beyond [its own](Self::keys).
+    pub(super) fn names_its_keys(&self) -> bool {
+        self.is_confined && !matches!(self.unit_kind, UnitKind::Waking(_) | UnitKind::Copies | UnitKind::Solo)
+    }
+
     pub(super) fn has_conditions(&self) -> bool {
         !self.checked.is_empty()
     }
@@ -118,13 +123,5 @@ impl UnitKind {
     #[inline]
     pub fn place(self) -> Option<Place> {
         if let Self::Chained(place) | Self::Waking(place) | Self::Native(place) = self { Some(place) } else { None }
-    }
-
-    pub(super) fn round_trips(self) -> usize {
-        match self {
-            Self::Chained(_) | Self::Waking(_) | Self::Split | Self::Message => 1,
-            Self::Native(_) | Self::Snapshot(_) | Self::TwoPhase(_) => 2,
-            Self::Copies | Self::Solo => 5,
-        }
     }
 }

@@ -1,18 +1,20 @@
 //! Chooses which of a connection's waiting requests run next, and how they keep their order (pure).
 //!
-//! Two requests keep their order if the later one waits for the reply to the earlier one, or if both go to their shard in one unit. Where
-//! that would take more than three round trips, a group of requests locks its keys instead, and then runs at all shards at once.
+//! **A request is sent when all earlier ones of its connection are locked or answered.** A *run* of requests for one participant goes to its
+//! shard as one unit. One or two runs just follow each other. With more, a group of requests locks its keys, and then runs at all shards at
+//! once. It asks for these locks while earlier rounds are still under way.
 //!
 //! A message has no key to lock. So a group keeps its locks until its messages are sent, and no client sees a later write before them.
 //!
-//! Running together must never delay the first request. So a write does not join a read, and a commit does not join a plain write: the
-//! first request would then wait for a paused shard or for votes that it does not need (see `Profile::demand`).
+//! Running together must never delay the first request. So a write does not join a first read, and a commit does not join a plain write:
+//! the first request would then wait for a paused shard or for votes that it does not need (see `Profile::demand`).
 
+use foldhash::HashMap;
 use weft_settings::config::PipelineOrder;
 
 use super::components::{Components, Contents};
 use super::predecessors::{EarlierRequests, Predecessors};
-use super::profile::{Profile, UnitKind};
+use super::profile::{Demand, Profile, UnitKind};
 
 /// An unfinished request.
 #[derive(Clone, Copy)]
@@ -43,6 +45,8 @@ pub struct RoundPolicy {
     pub order: PipelineOrder,
     /// Plain commands respect locks, so locks can keep an order.
     pub is_strict: bool,
+    /// A round may begin while earlier ones are under way.
+    pub may_lock_ahead: bool,
     /// A request may run under its lock before an earlier message is sent. No shard's notification would give it away, and no shard would
     /// keep the lock waiting.
     pub may_defer_messages: bool,
@@ -55,6 +59,10 @@ pub struct RoundPolicy {
 impl RoundPolicy {
     /// The next round of `requests`. `may_lock` says by its number whether a request's keys may be locked to keep the order.
     pub fn next(self, requests: &[Waiting<'_>], may_lock: impl Fn(usize) -> bool) -> Round {
+        let (running, waiting) = requests.split_at(requests.iter().take_while(|request| request.is_running).count());
+        if self.order == PipelineOrder::All && !running.is_empty() {
+            return self.ahead(running, waiting, may_lock).unwrap_or(Round::Free(Vec::new()));
+        }
         let units = self.units(requests);
         let is_ordered = self.order == PipelineOrder::All || requests.iter().any(|request| request.profile.publishes_inside());
         let all_can_begin = units.iter().map(Vec::len).sum::<usize>() == requests.len();
@@ -63,7 +71,40 @@ impl RoundPolicy {
             return Round::Free(units);
         }
         let group = self.group(requests, may_lock);
-        if self.saves_round_trips(&group) { Round::Held(numbers(&group)) } else { Round::Free(units) }
+        let delays_first = !requests[0].profile.writes && group.iter().any(|request| request.profile.writes);
+        if !delays_first && self.has_many_rounds(&group) { Round::Held(numbers(&group)) } else { Round::Free(units) }
+    }
+
+    /// The round of the first `waiting` requests, if it can begin while the `running` ones are under way. It is sent when those are fixed.
+    fn ahead(self, running: &[Waiting<'_>], waiting: &[Waiting<'_>], may_lock: impl Fn(usize) -> bool) -> Option<Round> {
+        let first = waiting.first()?.profile;
+        let profiles = || running.iter().chain(waiting).map(|request| request.profile);
+        let changes = profiles().zip(profiles().skip(1)).filter(|(one, next)| one.unit_kind != next.unit_kind);
+        // Reads alone take a snapshot, which writes nothing to the shards.
+        let needs_locks = changes.count() >= FREE_ROUNDS_MAX && profiles().any(|profile| profile.writes);
+        // Locks must not stand in the way of the connection's own earlier requests, whose keys have to be known for that.
+        if !self.is_strict || !self.may_lock_ahead || !needs_locks || !running.iter().all(|request| request.profile.names_its_keys()) {
+            return None;
+        }
+        let mut is_written: HashMap<u64, bool> = HashMap::default();
+        for Waiting { profile, .. } in running {
+            for key in &profile.keys {
+                *is_written.entry(*key).or_default() |= profile.writes;
+            }
+        }
+        let is_independent = |Waiting { profile, .. }: &&Waiting<'_>| {
+            let meets_earlier = profile.keys.iter().any(|key| is_written.get(key).is_some_and(|is_written| *is_written || profile.writes));
+            profile.names_its_keys() && !meets_earlier && (self.may_defer_messages || !profile.publishes)
+        };
+        let waiting = &waiting[..waiting.iter().take_while(is_independent).count()];
+        if waiting.is_empty() || first.is_message() {
+            return None;
+        }
+        let group = self.group(waiting, may_lock);
+        if !group.is_empty() {
+            return Some(Round::Held(numbers(&group)));
+        }
+        matches!(first.unit_kind, UnitKind::Chained(_)).then(|| Round::Free(self.units(waiting)))
     }
 
     /// As many of the first `requests` as can be a held group.
@@ -84,7 +125,8 @@ impl RoundPolicy {
             // A commit releases its locks, so it cannot wait for a message.
             has_transaction |= matches!(profile.unit_kind, UnitKind::TwoPhase(_));
             let passes_message = follows_message && (has_transaction || !self.may_defer_messages);
-            let delays_first = group.first().is_some_and(|first| profile.demand() > first.profile.demand());
+            let delays_first =
+                profile.demand() == Demand::Commit && group.first().is_some_and(|first| first.profile.demand() < Demand::Commit);
             if passes_message || delays_first || depends_on_any(profile, &group) || !can_run_held(profile, components.add(profile)) {
                 break;
             }
@@ -96,21 +138,15 @@ impl RoundPolicy {
         group
     }
 
-    /// Whether the requests of `group` would take longer as units.
-    fn saves_round_trips(self, group: &[Waiting<'_>]) -> bool {
-        let runs = group.chunk_by(|one, next| one.profile.unit_kind == next.profile.unit_kind);
-        if self.order == PipelineOrder::All && runs.count() > HELD_ROUND_TRIPS {
-            return true;
-        }
+    /// Whether the requests of `group` would take more rounds as units than locks take round trips.
+    fn has_many_rounds(self, group: &[Waiting<'_>]) -> bool {
         let mut rest = group.to_vec();
-        let mut round_trips = 0;
-        while !rest.is_empty() && round_trips <= HELD_ROUND_TRIPS {
+        for _ in 0..FREE_ROUNDS_MAX {
             let mut round = self.units(&rest).concat();
             round.sort_unstable();
-            let begun = rest.extract_if(.., |request| round.binary_search(&request.number).is_ok());
-            round_trips += begun.map(|request| request.profile.unit_kind.round_trips()).fold(1, usize::max);
+            rest.retain(|request| round.binary_search(&request.number).is_err());
         }
-        round_trips > HELD_ROUND_TRIPS
+        !rest.is_empty()
     }
 
     /// The units that can begin now. A request can if all that it must follow is in its own unit.
@@ -210,8 +246,8 @@ fn numbers(requests: &[Waiting<'_>]) -> Vec<usize> {
 /// More scripts of one participant in a row are worth a chain of their own.
 const IN_PLACE_RUN_MAX: usize = 8;
 
-/// A held group takes its locks, runs, and releases them.
-const HELD_ROUND_TRIPS: usize = 3;
+/// A held group takes its locks in one round trip, and runs in a second one.
+const FREE_ROUNDS_MAX: usize = 2;
 
 #[cfg(test)]
 mod tests {
@@ -219,7 +255,7 @@ mod tests {
     use crate::route::Place;
     use crate::slot_map::ShardId;
 
-    /// Each word is a request: a letter for its kind, a digit for its shard, and a letter for its key.
+    /// Each word is a request: a letter for its kind, a digit for its shard, and a letter for its key. It is running if a `!` follows.
     fn plan(order: PipelineOrder, words: &str, may_lock: impl Fn(usize) -> bool) -> Round {
         let profile = |word: &str| {
             let [kind, shard, key] = [0, 1, 2].map(|at| word.as_bytes()[at]);
@@ -245,8 +281,10 @@ mod tests {
             }
         };
         let profiles = Vec::from_iter(words.split(' ').map(profile));
-        let requests = profiles.iter().enumerate().map(|(number, profile)| Waiting { number, profile, is_running: false, unit_max: None });
-        RoundPolicy { order, is_strict: true, may_defer_messages: true, group_max: 64, script_group_max: 64 }
+        let running = words.matches('!').count();
+        let requests =
+            profiles.iter().enumerate().map(|(number, profile)| Waiting { number, profile, is_running: number < running, unit_max: None });
+        RoundPolicy { order, is_strict: true, may_lock_ahead: true, may_defer_messages: true, group_max: 64, script_group_max: 64 }
             .next(&Vec::from_iter(requests), may_lock)
     }
 
@@ -258,7 +296,7 @@ mod tests {
     fn locks_are_taken_only_where_waiting_would_cost_more() {
         for (order, words, expected) in [
             (PipelineOrder::All, "S0a S0b R0c S0a W0d", free(&[&[0, 1, 2, 3, 4]])),
-            (PipelineOrder::All, "S0a R1b W2c", free(&[&[0]])),
+            (PipelineOrder::All, "S0a R1b R1c", free(&[&[0]])),
             (PipelineOrder::All, "M0- S0a S1b S2c S0d", free(&[&[0]])),
             (PipelineOrder::All, "T0a S1b T1c", Round::Held(vec![0, 1, 2])),
             (PipelineOrder::All, "W0a R1b W2c R0d", Round::Held(vec![0, 1, 2, 3])),
@@ -319,5 +357,20 @@ mod tests {
     fn a_group_ends_before_a_request_that_may_not_be_locked() {
         let before = |end| plan(PipelineOrder::All, "S0a S1b S2c S0d S1e S2f", |number| number != end);
         assert_eq!([before(4), before(2)], [Round::Held(vec![0, 1, 2, 3]), free(&[&[0]])]);
+    }
+
+    #[test]
+    fn later_requests_lock_ahead_unless_earlier_ones_need_their_keys() {
+        for (words, expected) in [
+            ("W0a! W1b", free(&[])),
+            ("R0a! R1b R2c", free(&[])),
+            ("R0a! R1b W2c", Round::Held(vec![1, 2])),
+            ("R0a! W1b! R0a W2c R1b W0d", Round::Held(vec![2, 3])),
+            ("W0a! W1b! M0- W2c", free(&[])),
+            ("X0a! W1b W2c W0d", free(&[])),
+        ] {
+            assert_eq!(plan(PipelineOrder::All, words, |_| true), expected, "{words}");
+        }
+        assert_eq!(plan(PipelineOrder::All, "W0a! W1b! W2c W2d W0e", |number| number != 2), free(&[&[2, 3]]));
     }
 }

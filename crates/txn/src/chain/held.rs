@@ -1,64 +1,27 @@
-//! Sends several chains of one hold in one request, so that they share its framing (protocol §7).
+//! Sends several scripts of one hold in one request, so that they share its framing (protocol §7).
 //!
-//! The chains have no key in common, so none has to await another's baton. Each request is sent once. A link that it leaves out has changed
+//! The scripts have no key in common, so none has to await another's baton. Each request is sent once. A link that it leaves out has changed
 //! nothing, and the caller sends it in a chain of its own, which handles locks, redirects, refusals and missing scripts.
 
 use bytes::Bytes;
-use weft_metrics::Counter;
-use weft_redis::resp::{EXEC, FrameWriter, MULTI, Proto, Request, elements};
+use weft_redis::resp::{EXEC, FrameWriter, MULTI, Proto, Request};
 use weft_shards::topology::OutputLimit;
 use weft_shards::upstream::{UpstreamError, call_by, needs_own_conn, overflow};
 
 use super::{CLIENT_MARK, Guarded, Link};
 use crate::one_phase::native_replies;
 use crate::outcome::ExecError;
-use crate::protocol::bundle::{self, HeldChain};
 use crate::protocol::fields::Fields;
 use crate::protocol::internal_keys::{self, LOCK_SET, SHARED};
 use crate::protocol::lua_text::ARGUMENTS;
-use crate::protocol::{Batch, Participant, Script, TxnId, migration_guard, part};
+use crate::protocol::{Batch, Participant, TxnId, migration_guard};
 use crate::shards::Shards;
 use crate::shards::target::Attempt;
-
-/// Whether [`run_commands`] takes `link`. A read stays out, because its large reply could cost the writes theirs.
-pub fn is_commands(link: &Link, proto: Proto) -> bool {
-    let survives_lua = link.commands.iter().all(|command| part::reply_survives_lua(command, proto));
-    link.script.is_none() && link.writes && link.conditions.is_empty() && survives_lua
-}
 
 /// Whether [`run_scripts`] takes `link`. A script that may not write could not stop the others after a large reply. One that reads
 /// the clock needs a MULTI of its own.
 pub fn is_script(link: &Link) -> bool {
     link.script.is_some() && link.writes && !link.reads_clock && link.commands.len() == 1
-}
-
-/// Runs `chains` of plain commands in one database of one shard. Returns the replies to the first commands, which form whole links.
-///
-/// # Errors
-/// [`ExecError::OutcomeUnknown`] if any of them may have run.
-pub async fn run_commands(shards: &Shards, chains: &[Vec<&Link>], holder: TxnId, proto: Proto) -> Result<Vec<Bytes>, ExecError> {
-    let mut sent = Vec::with_capacity(chains.len());
-    for links in chains {
-        let commands = links.iter().flat_map(|link| &link.commands);
-        let Ok(batch) = shards.batch_of(links[0].commands[0].place, commands, &[], proto) else { break };
-        let chain = HeldChain { batch, lengths: links.iter().map(|link| link.commands.len()).collect() };
-        if !chain.fits() {
-            break;
-        }
-        sent.push(chain);
-    }
-    let target = sent.first().and_then(|chain| shards.target(&chain.batch.participant, None));
-    let Some(target) = target.filter(|_| shards.abilities().allow_undeclared_slots()) else { return Ok(Vec::new()) };
-    let reply = match target.eval(proto, Script::Held, &bundle::held_chains(holder, &sent, proto)).await {
-        Ok(reply) if !bundle::has_not_run(&reply) => reply,
-        Ok(_) | Err(UpstreamError::NotSent) => return Ok(Vec::new()),
-        Err(UpstreamError::MaybeApplied) => return Err(ExecError::OutcomeUnknown),
-    };
-    let Ok(Some(replies)) = elements(&reply) else { return Err(ExecError::OutcomeUnknown) };
-    shards.counts.add(Counter::WayChain, u64::from(replies.len() > sent[0].lengths[0]));
-    shards.counts.add(Counter::WayMergedChains, u64::from(sent.len() > 1));
-    let commands = sent.iter().flat_map(|chain| &chain.batch.commands);
-    Ok(commands.zip(replies).map(|(command, reply)| command.restore(reply)).collect())
 }
 
 /// Runs proven scripts of one participant. Returns `None` for each that has not run, or no entry at all if none has.
@@ -85,7 +48,6 @@ pub async fn run_scripts(shards: &Shards, links: &[&Link], holder: TxnId, proto:
         return Ok(Vec::new());
     }
 
-    shards.counts.add(Counter::WayMergedChains, u64::from(links.len() > 1));
     let conn = target.node().chains(target.place.db, proto);
     // The guard keeps line breaks out of the reply of a proven script, so it needs no delimiter.
     let sent = call_by(&conn, frames as u32, false, |sink| {

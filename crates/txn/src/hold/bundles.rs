@@ -12,7 +12,7 @@ use weft_shards::upstream::{UpstreamError, give_way};
 use crate::failpoint::{self, Deed, Moment};
 use crate::outcome::ExecError;
 use crate::policy::Policy;
-use crate::protocol::bundle::{self, DONE, STEPS_MAX};
+use crate::protocol::bundle::{self, DONE, STEPS_MAX, Unlocking};
 use crate::protocol::{Batch, Script, Terms, TxnId};
 use crate::shards::Shards;
 
@@ -81,8 +81,8 @@ pub(super) async fn hold<'a, 'b>(
 /// Releases the keys of `batches`. Returns those that have to be asked alone.
 pub(super) async fn unlock<'a>(shards: &Shards, release: Release, mut batches: Bundle<'a>) -> Bundle<'a> {
     // After an eviction, the lock set may name a transaction that has lost a lock.
-    let is_intact = release.is_intact && !shards.abilities().evicts;
-    let answers = call(shards, Script::Unlocks, &batches, release.bundling, || bundle::unlocks(release.tid, &batches, is_intact)).await;
+    let unlocking = if release.is_intact && !shards.abilities().evicts { Unlocking::Intact } else { Unlocking::Unsure };
+    let answers = call(shards, Script::Unlocks, &batches, release.bundling, || bundle::unlocks(release.tid, &batches, unlocking)).await;
     let mut answers = answers.into_iter().flatten();
     batches.retain(|_| answers.next().is_none_or(|answer| answer != DONE));
     batches

@@ -3,12 +3,13 @@
 //! A server accepts declared keys of one slot only. So these scripts declare none, and no server can redirect them. Each leaves out the
 //! slots where something stands in the way, and changes nothing there.
 
-use weft_redis::resp::{Pieces, Proto, is_error};
+use bytes::Bytes;
+use weft_redis::resp::{Pieces, Value, is_error};
 
 use super::fields::Fields;
 use super::internal_keys::{EXCLUSIVE, HOLDS, LOCK_SET, RECORD, SHARED};
 use super::script::Script;
-use super::{Batch, KeyLock, Participant, Terms, TxnId, batch, internal_keys};
+use super::{Batch, KeyLock, Participant, Terms, TxnId, internal_keys};
 
 /// Whether `reply` says that the server has refused to run a script. The error of a script that has stopped half way names its line.
 pub(crate) fn has_not_run(reply: &[u8]) -> bool {
@@ -22,10 +23,48 @@ pub(crate) fn fits(batch: &Batch) -> bool {
 
 /// The hold of the keys of several batches at one shard, in their order.
 pub fn holds(terms: &Terms, batches: &[&Batch]) -> Pieces {
+    holds_of(terms, batches, false)
+}
+
+/// The same for a shared hold, which takes the locks that are free. Each participant answers what it has [`Taken`].
+pub(crate) fn free_holds(terms: &Terms, batches: &[&Batch]) -> Pieces {
+    holds_of(terms, batches, true)
+}
+
+/// The locks that a participant has given to a shared hold.
+pub(crate) enum Taken {
+    All,
+    None,
+    /// All but those at these positions, counted from 0 with the exclusive ones first.
+    Except(Vec<usize>),
+}
+
+impl Taken {
+    pub(crate) fn read(answer: &Bytes) -> Self {
+        if answer == DONE {
+            return Self::All;
+        }
+        let position = |number: &Value| usize::try_from(number.integer()? - 1).ok();
+        let refused = Value::parse(answer).ok().and_then(|answer| answer.items()?.iter().map(position).collect());
+        refused.map_or(Self::None, Self::Except)
+    }
+
+    /// Whether the lock at `position` is among them.
+    pub(crate) fn has(&self, position: usize) -> bool {
+        match self {
+            Self::All => true,
+            Self::None => false,
+            Self::Except(refused) => refused.binary_search(&position).is_err(),
+        }
+    }
+}
+
+fn holds_of(terms: &Terms, batches: &[&Batch], is_shared: bool) -> Pieces {
     let tid = terms.tid.name();
     let mut call = Script::Holds.begin(0, 1 + batches.len(), size_of_locks(batches));
-    let all_keys = batches.iter().flat_map(|batch| &batch.keys);
-    call.arg(of(terms.tid).number(terms.tid.start_ms).number(terms.lease_ms.into()).mset_args(all_keys).bytes());
+    // Under a shared hold, each command finds out by itself whether it may use its keys.
+    let checked_keys = batches.iter().flat_map(|batch| &batch.keys).take_while(|_| !is_shared);
+    call.arg(of(terms.tid).number(terms.tid.start_ms).number(terms.lease_ms.into()).flag(is_shared).mset_args(checked_keys).bytes());
     for Batch { participant: at, keys, .. } in batches {
         let mut listed = Fields::for_names(1 + keys.len());
         write_own_locks(listed.list(keys.len()), at, keys);
@@ -39,7 +78,7 @@ pub fn holds(terms: &Terms, batches: &[&Batch]) -> Pieces {
         fields.name(at, RECORD, tid.as_bytes());
         fields.name(at, EXCLUSIVE, &internal_keys::beginning(at));
         fields.name(at, SHARED, &internal_keys::waiters(at));
-        for lock in keys {
+        for lock in KeyLock::exclusive_first(keys) {
             if lock.is_exclusive() {
                 fields.name(at, SHARED, &lock.key);
             } else {
@@ -51,10 +90,21 @@ pub fn holds(terms: &Terms, batches: &[&Batch]) -> Pieces {
     call.finish()
 }
 
-/// The unlock of several batches at one shard. `is_intact`: `tid` has taken exactly their locks, and has sent no prepare.
-pub fn unlocks(tid: TxnId, batches: &[&Batch], is_intact: bool) -> Pieces {
+/// What a transaction knows about the locks that it releases.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Unlocking {
+    /// It may lack some, or have a record.
+    Unsure,
+    /// It has taken exactly these, and has sent no prepare.
+    Intact,
+    /// The same, but it has further locks, which it keeps.
+    Partial,
+}
+
+/// The unlock of several batches at one shard.
+pub fn unlocks(tid: TxnId, batches: &[&Batch], unlocking: Unlocking) -> Pieces {
     let mut call = Script::Unlocks.begin(0, 1 + batches.len(), size_of_locks(batches));
-    call.arg(of(tid).flag(is_intact).bytes());
+    call.arg(of(tid).flag(unlocking != Unlocking::Unsure).flag(unlocking == Unlocking::Partial).bytes());
     for Batch { participant: at, keys, .. } in batches {
         let exclusive = keys.iter().filter(|lock| lock.is_exclusive()).count();
         let mut fields = Fields::for_names(2 + keys.len());
@@ -69,47 +119,6 @@ fn write_own_locks(fields: &mut Fields, at: &Participant, keys: &[KeyLock]) {
     for lock in KeyLock::exclusive_first(keys) {
         fields.name(at, if lock.is_exclusive() { EXCLUSIVE } else { SHARED }, &lock.key);
     }
-}
-
-/// Plain commands of one participant, of which at least one writes.
-pub(crate) struct HeldChain {
-    pub(crate) batch: Batch,
-    /// How many of the commands each link has.
-    pub(crate) lengths: Vec<usize>,
-}
-
-impl HeldChain {
-    /// Whether Lua's stack, which holds 8,000 values, has room for its fields twice.
-    pub(crate) fn fits(&self) -> bool {
-        self.batch.keys.len() + self.batch.commands.iter().map(|command| 3 + command.request.argc()).sum::<usize>() <= 3900
-    }
-}
-
-/// The request that runs `chains` at one shard, where `holder` holds their keys.
-pub(crate) fn held_chains(holder: TxnId, chains: &[HeldChain], proto: Proto) -> Pieces {
-    let size = chains.iter().map(|chain| SLOT_BYTES * chain.lengths.len()).sum();
-    let mut call = Script::Held.begin(0, 1 + chains.len(), size);
-    call.arg(of(holder).text(batch::proto(proto)).bytes());
-    for HeldChain { batch, lengths } in chains {
-        let mut commands = batch.commands.iter();
-        let mut fields = Fields::default();
-        let written = batch.keys.iter().filter(|lock| lock.is_exclusive());
-        fields.name(&batch.participant, LOCK_SET, b"").number(written.clone().count() as u64);
-        for lock in written {
-            fields.name(&batch.participant, SHARED, &lock.key);
-        }
-        for length in lengths {
-            fields.number(*length as u64);
-            for command in commands.by_ref().take(*length) {
-                fields.number(command.request.argc() as u64).text(command.kind.letter());
-                for word in command.request.args_from(0) {
-                    fields.text(word);
-                }
-            }
-        }
-        call.arg(fields.bytes());
-    }
-    call.finish()
 }
 
 fn size_of_locks(batches: &[&Batch]) -> usize {

@@ -18,6 +18,15 @@ impl Default for Fields {
 }
 
 impl Fields {
+    pub(super) fn with_capacity(bytes: usize) -> Self {
+        Self(Vec::with_capacity(bytes))
+    }
+
+    /// Adds all of `others`.
+    pub(super) fn extend(&mut self, others: &Self) -> &mut Self {
+        self.put(others.bytes())
+    }
+
     /// Reserves room for so many names of a usual length.
     pub(super) fn for_names(count: usize) -> Self {
         Self(Vec::with_capacity(32 * count))

@@ -144,14 +144,25 @@ pub fn batch<'a>(
     let mut staged = Vec::with_capacity(commands.size_hint().0);
     for routed in commands {
         keys.reserve(routed.keys.len());
-        for_each_lock(affinity, routed, |name, mode| {
-            let is_of_wildcard = routed.reach == Reach::All && WILDCARD.starts_with(name);
-            let key = if is_of_wildcard { Bytes::from_static(&WILDCARD[..name.len()]) } else { routed.request.bytes().slice_ref(name) };
-            keys.push(KeyLock { key, mode });
-        });
+        for_each_lock_of(affinity, std::slice::from_ref(routed), &[], |lock| keys.push(lock));
         staged.push(Command { request: routed.request.clone(), kind: kind(routed, proto) });
     }
     Batch::new(participant, strongest(keys), staged)
+}
+
+/// Calls `lock` with each lock that covers `commands` and their `conditions`. A key may come several times.
+pub(crate) fn for_each_lock_of(affinity: &Affinity, commands: &[Routed], conditions: &[Condition], mut lock: impl FnMut(KeyLock)) {
+    for routed in commands {
+        for_each_lock(affinity, routed, |name, mode| {
+            let is_of_wildcard = routed.reach == Reach::All && WILDCARD.starts_with(name);
+            let key = if is_of_wildcard { Bytes::from_static(&WILDCARD[..name.len()]) } else { routed.request.bytes().slice_ref(name) };
+            lock(KeyLock { key, mode });
+        });
+    }
+    // A condition may come with a revival, which writes its key.
+    for condition in conditions {
+        with_group(affinity, condition.key.clone(), LockMode::Exclusive).for_each(&mut lock);
+    }
 }
 
 /// Calls `lock` for each name that `routed` has to lock, as [`batch`] explains. A name may come several times. It is a slice of the

@@ -20,7 +20,7 @@ pub(crate) fn for_clients<F: Future>(clients: Vec<Rc<dyn Requester>>, work: Pin<
 
 /// Notes `tid` at the client of the running request, or at those of the running group.
 #[inline]
-pub(super) fn note_transaction(tid: TxnId) {
+pub(crate) fn note_transaction(tid: TxnId) {
     if with_requester(|client| client.note_transaction(tid.sequence)).is_some() {
         return;
     }

@@ -21,7 +21,7 @@ use weft_settings::threshold::Threshold;
 use weft_settings::ways::Optimization;
 use weft_shards::upstream::reply_room::{self, ReplyRoom};
 
-use super::{Effort, Snapshots};
+use super::{Effort, Snapshots, tells_of_consumers};
 use crate::outcome::ExecError;
 use crate::policy::Sharing;
 
@@ -64,18 +64,29 @@ impl Readers {
 impl Snapshots {
     /// Like [`read`](Self::read), for the parts of an MGET or the like.
     pub async fn read_with_others(self: &Rc<Self>, commands: Vec<Routed>, proto: Proto) -> Result<Vec<Bytes>, ExecError> {
+        self.read_shared(commands, proto, Effort::WithLocks).await?.ok_or(ExecError::LockWait)
+    }
+
+    /// Like [`read_with_others`](Self::read_with_others), but `None` where that would take locks.
+    pub async fn try_read(self: &Rc<Self>, commands: Vec<Routed>, proto: Proto) -> Result<Option<Vec<Bytes>>, ExecError> {
+        self.read_shared(commands, proto, Effort::WithoutLocks).await
+    }
+
+    async fn read_shared(self: &Rc<Self>, commands: Vec<Routed>, proto: Proto, effort: Effort) -> Result<Option<Vec<Bytes>>, ExecError> {
         let is_small = commands.iter().map(|command| command.keys.len()).sum::<usize>() <= KEYS_MAX
             && commands.iter().map(|command| command.request.bytes().len()).sum::<usize>() <= REQUEST_BYTES_MAX;
-        if !is_small {
-            return self.read(commands, proto).await;
+        if !is_small || commands.iter().any(tells_of_consumers) {
+            return self.read_or_lock(commands, proto, effort).await;
         }
         let _running = self.readers.begin();
         let shared = if self.readers.should_share() { self.share(commands, proto).await } else { Err(commands) };
         let replies = match shared {
-            Ok(replies) => replies,
-            Err(commands) => self.read(commands, proto).await?,
+            Ok(replies) => Some(replies),
+            Err(commands) => self.read_or_lock(commands, proto, effort).await?,
         };
-        self.readers.sharing.update(|sharing| sharing.after_read(replies.iter().map(Bytes::len).sum()));
+        if let Some(replies) = &replies {
+            self.readers.sharing.update(|sharing| sharing.after_read(replies.iter().map(Bytes::len).sum()));
+        }
         Ok(replies)
     }
 

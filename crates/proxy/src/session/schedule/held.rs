@@ -1,95 +1,78 @@
 //! Runs a group of jobs in their order, over several participants, by two-phase locking (protocol §7).
 //!
-//! 1. The group locks all of its keys. No other client can then see in which order its jobs run, so only jobs with a common key still have
-//!    to run in order. Reads of many participants that share no key with a write take a `snapshot` instead of locks.
-//! 2. Its writes across participants commit as one transaction, with the writes that share their keys. That goes first, because a refusal
+//! 1. The group asks for all of its locks at once, and ends before the first job that does not get them. No other client can then see in
+//!    which order its jobs run, so only jobs with a common key still have to run in order.
+//! 2. It waits until the earlier rounds of its connection are fixed. If that takes long, it releases its locks and runs nothing.
+//! 3. Its writes across participants commit as one transaction, with the writes that share their keys. That goes first, because a refusal
 //!    releases its locks. Nothing of the group has run then, and the jobs go on separately.
-//! 3. Each shard runs the other jobs as chains, and releases their keys by itself. They write no record, and need no other shard.
+//! 4. The other jobs run as chains, each of which releases its own keys. They write no record, and need no other shard.
 //!
 //! Messages are sent in their order, when the jobs before them have run. If jobs follow one, all keys stay locked until then.
 //!
-//! `layout` divides the jobs, `shard` runs the chains, and `results` answers. `crates/models/pipeline.rs` checks the rules.
+//! `layout` divides the jobs, `locks` locks them, `chains` runs them, and `results` answers. `crates/models/pipeline.rs` checks the rules.
 
+mod chains;
 mod layout;
+mod locks;
 mod results;
-mod shard;
-mod snapshot;
 
 use std::pin::pin;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use futures::future::{join, join_all, maybe_done};
-use tokio::sync::oneshot;
-use tokio::task::{spawn_local, yield_now};
+use futures::future::join;
+use tokio::task::yield_now;
 use tokio::time::timeout;
 use weft_metrics::Counter;
 use weft_routing::order::profile::UnitKind;
 use weft_routing::order::retry::Retry;
-use weft_routing::route::Routed;
 use weft_settings::threshold::Threshold;
+use weft_shards::upstream::reply_room::ReplyRoom as _;
 use weft_txn::hold::Hold;
-use weft_txn::part::Parts;
-use weft_txn::{ExecError, Executed, Unmet, condition, lock_time, part, single};
+use weft_txn::{ExecError, Executed, Unmet, condition};
 
-use self::layout::{Layout, Reads, ShardChains};
+use self::chains::{Chains, Claimed};
+use self::locks::Locks;
 use self::results::{Portion, Results};
-use self::shard::HeldShard;
-use self::snapshot::Snapshot;
 use super::contention::Contention;
 use super::job::Job;
-use super::planned::key_id;
 use super::share::Share;
+use super::turn::Turn;
 use super::unit::{Unit, mark_exclusive};
 use crate::clients::budget::Claim;
 use crate::execute::Executor;
 
-/// Resolves when the direct reads that came before a group are answered. The group only takes its locks until then.
-pub(super) type EarlierReads = oneshot::Receiver<()>;
-
-/// Runs the jobs of a group. Those that it leaves unanswered have changed nothing. If there are `earlier` reads, the first job must write.
-pub(super) async fn run(
-    executor: &Executor,
-    jobs: &[Rc<Job>],
-    claim: &Rc<Claim>,
-    contention: &Rc<Contention>,
-    earlier: Option<EarlierReads>,
-) {
+/// Runs the jobs of a group in its `turn`. Those that it leaves unanswered have changed nothing.
+pub(super) async fn run(executor: &Executor, jobs: &[Rc<Job>], claim: &Rc<Claim>, contention: &Contention, turn: &Turn) {
     let begun = Instant::now();
     let mut is_late = false;
     // If all reads see one snapshot, their order does not matter. A snapshot usually needs no locks.
-    let only_reads = jobs.iter().all(|job| job.is_plain_read());
-    if only_reads {
+    if turn.is_first() && jobs.iter().all(|job| job.is_plain_read()) {
         let unit = Unit::new(executor, jobs, claim);
         is_late = timeout(SNAPSHOT_PATIENCE.duration(), unit.supervise(Box::pin(unit.try_snapshot()))).await.is_err();
     }
     if jobs[0].is_running() && !is_late {
-        let unit = Unit::new(executor, jobs, claim);
-        let reads =
-            if !only_reads && !defers_messages(jobs) && contention.allows_snapshot(begun) { Reads::Unlocked } else { Reads::Locked };
-        if attempt(&unit, contention, Conditions::Assumed, reads, earlier).await == Attempt::Postponed {
+        // Reads that may be cancelled could not let later rounds go ahead.
+        let unit = if turn.is_first() { Unit::new(executor, jobs, claim) } else { Unit::lasting(executor, jobs, claim) };
+        if attempt(&unit, contention, Conditions::Assumed, turn).await == Attempt::Postponed {
             return;
         }
         if unit.has_unmet.get() {
-            Box::pin(run_met_conditions(&unit, contention)).await;
+            Box::pin(run_met_conditions(&unit, contention, turn)).await;
         }
     }
-    if jobs[0].is_running() {
+    let now = Instant::now();
+    if turn.is_first() && jobs[0].is_running() && !contention.is_any_busy(&jobs[0].profile.keys, now) {
         // The group may have failed because of a later job's key or shard, so the first job runs alone next.
         jobs[0].retry(Retry::Together(1));
-        contention.note_failure(jobs.len(), begun.elapsed(), Instant::now());
+        contention.note_failure(jobs.len(), now - begun, now);
     }
 }
 
 /// Runs the jobs whose conditions hold, after a transaction of `unit` has found that some do not.
-pub(super) async fn run_met_conditions(unit: &Unit<'_>, contention: &Rc<Contention>) {
-    attempt(unit, contention, Conditions::ReadFirst, Reads::Locked, None).await;
+pub(super) async fn run_met_conditions(unit: &Unit<'_>, contention: &Contention, turn: &Turn) {
+    attempt(unit, contention, Conditions::ReadFirst, turn).await;
     mark_exclusive(unit.jobs);
-}
-
-/// Whether some of `jobs` may run before an earlier one's message is sent.
-fn defers_messages(jobs: &[Rc<Job>]) -> bool {
-    jobs.iter().rev().skip(1).any(|job| job.profile.publishes)
 }
 
 /// How an attempt of a group has ended.
@@ -97,51 +80,59 @@ fn defers_messages(jobs: &[Rc<Job>]) -> bool {
 enum Attempt {
     /// The jobs have run as far as they could.
     Made,
-    /// No job has run, because earlier reads were slow, the snapshot has failed, or a job had to leave. The jobs may form the next group.
+    /// No job has run, because earlier rounds were slow or a job had to leave. The jobs may form the next group.
     Postponed,
 }
 
-async fn attempt(
-    unit: &Unit<'_>,
-    contention: &Rc<Contention>,
-    conditions: Conditions,
-    reads: Reads,
-    earlier: Option<EarlierReads>,
-) -> Attempt {
-    let Unit { executor, jobs, .. } = *unit;
+async fn attempt(unit: &Unit<'_>, contention: &Contention, conditions: Conditions, turn: &Turn) -> Attempt {
+    let executor = unit.executor;
     let services = &executor.services;
-    let layout = Layout::of(jobs, &services.upstreams.map(), reads);
-    let shards = &services.engine.shards;
-    let committed = layout.staged.iter().flat_map(|portion| jobs[portion.job].places());
-    if !shards.may_lock(jobs.iter().flat_map(|job| job.places())) || !shards.may_commit(committed) {
+    if !services.engine.shards.may_hold(unit.jobs.iter().flat_map(|job| job.places())) {
         return Attempt::Made;
     }
-    let group = Group { executor, contention, jobs, share: &unit.share, layout, results: Results::new(jobs), conditions };
     let mut attempt = Attempt::Made;
     let work = async {
-        // Blocked clients are served only after the release, because they need the same keys.
-        match services.blocking.writing(&mut { jobs }, async |_| group.run(earlier).await).await {
-            Ok(ended) => attempt = ended,
-            Err(ExecError::LockWait) => {}
-            Err(ExecError::Unmet(_) | ExecError::Late) => unit.has_unmet.set(true),
-            Err(_) => mark_exclusive(jobs),
+        let locks = Locks::take(executor, unit.jobs, contention).await;
+        let jobs = &unit.jobs[..locks.count];
+        let is_whole = jobs.len() == unit.jobs.len();
+        if !is_whole {
+            turn.leave_unrun();
         }
-        group.results.close();
+        if jobs.is_empty() {
+            return;
+        }
+        if timeout(locks.patience, turn.take()).await != Ok(true) {
+            attempt = Attempt::Postponed;
+            return;
+        }
+        services.counts.count(Counter::WayHeldPipeline);
+        let group = Group { executor, jobs, share: &unit.share, turn, results: Results::new(jobs), conditions };
+        let running = async {
+            // Blocked clients are served only after the release, because they need the same keys.
+            match services.blocking.writing(&mut { jobs }, async |_| group.run(locks).await).await {
+                Ok(ended) => attempt = ended,
+                Err(ExecError::LockWait) => {}
+                Err(ExecError::Unmet(_) | ExecError::Late) => unit.has_unmet.set(true),
+                Err(_) => mark_exclusive(jobs),
+            }
+            group.results.close(turn);
+        };
+        join(running, group.results.answer_in_order(executor, &unit.share)).await;
     };
-    let answered = async {
-        join(work, group.results.answer_in_order(executor, &unit.share)).await;
-    };
-    unit.supervise(Box::pin(answered)).await;
+    unit.supervise(Box::pin(work)).await;
+    if unit.jobs.iter().any(|job| !job.is_answered()) {
+        // Other tasks release the locks that are left. They run first, or the next round would meet those locks.
+        yield_now().await;
+    }
     attempt
 }
 
-/// One attempt of a group.
+/// One attempt of the locked jobs of a group.
 struct Group<'a> {
     executor: &'a Executor,
     jobs: &'a [Rc<Job>],
-    contention: &'a Rc<Contention>,
     share: &'a Share,
-    layout: Layout<'a>,
+    turn: &'a Turn,
     results: Results<'a>,
     conditions: Conditions,
 }
@@ -165,136 +156,73 @@ struct Judged<'a> {
 }
 
 impl Group<'_> {
-    /// Takes the locks and the snapshot, and then runs the other jobs. After an error, no job has run.
-    async fn run(&self, earlier: Option<EarlierReads>) -> Result<Attempt, ExecError> {
-        let begun = Instant::now();
-        let snapshot = Snapshot { jobs: self.jobs, reads: &self.layout.unlocked, share: self.share };
-        let (locked, when_locked) = oneshot::channel();
-        let mut reading = pin!(maybe_done(snapshot.read(self.executor, when_locked)));
-        let mut holding = pin!(self.hold());
-        let holds = tokio::select! {
-            biased;
-            holds = &mut holding => holds,
-            () = &mut reading => holding.await,
-        };
-        let holds = holds.ok_or(ExecError::LockWait)?;
-        // From here on, the group must not keep its locks for a slow shard that only reads need.
-        let patience = 4 * begun.elapsed() + PATIENCE.duration();
-        if let Some(earlier) = earlier
-            && timeout(patience, earlier).await != Ok(Ok(()))
-        {
-            release(holds, patience).await;
-            return Ok(Attempt::Postponed);
+    /// Commits the transaction, and runs the chains. After an error, no job has run.
+    async fn run(&self, locks: Locks<'_>) -> Result<Attempt, ExecError> {
+        let Locks { chains, transaction, .. } = locks;
+        match transaction {
+            Some((staged, hold)) => return Box::pin(self.run_with_transaction(&staged, hold, chains)).await,
+            None if self.jobs.iter().rev().skip(1).any(|job| job.profile.publishes) => Box::pin(self.run_with_messages(chains)).await,
+            None => self.fix_and_run(chains).await,
         }
-        // A snapshot that has ended no longer listens.
-        let _ = locked.send(());
-        let _ = timeout(patience, &mut reading).await;
-        let Some(replies) = reading.take_output().flatten() else {
-            release(holds, patience).await;
-            self.contention.note_failed_snapshot(begun.elapsed(), Instant::now());
-            return Ok(Attempt::Postponed);
-        };
-        snapshot.note(replies, &self.results);
-        self.executor.services.counts.add(Counter::WayUnlockedRead, self.layout.unlocked.len() as u64);
-        self.run_locked(holds, patience).await
+        Ok(Attempt::Made)
     }
 
-    /// Commits the transaction, and runs the chains.
-    async fn run_locked(&self, mut holds: Vec<Hold>, patience: Duration) -> Result<Attempt, ExecError> {
-        let Some(mut transaction) = holds.split_off(self.layout.shards.len()).pop() else {
-            if defers_messages(self.jobs) {
-                self.run_with_messages(holds, patience).await;
-            } else {
-                self.run_shards(holds, patience).await;
-            }
-            return Ok(Attempt::Made);
-        };
+    async fn run_with_transaction(&self, staged: &[Portion], mut hold: Hold, chains: Vec<Claimed<'_>>) -> Result<Attempt, ExecError> {
         let lease = self.executor.services.config.transactions.lease;
-        let judged = match timeout(lease, self.judge_conditions(&mut transaction)).await.unwrap_or(Err(ExecError::LockWait)) {
-            Ok(judged) => judged,
-            Err(error) => {
-                release(holds.into_iter().chain([transaction]), patience).await;
-                return Err(error);
-            }
-        };
+        let judged = timeout(lease, self.judge_conditions(staged, &mut hold)).await.unwrap_or(Err(ExecError::LockWait))?;
         // If a condition failed after a chain has written, the transaction's other jobs could not go again in their order. Nor may the
         // chains keep their keys locked until a slow shard has voted. So these jobs run outside any group.
         if !judged.expiring.is_empty() {
             for portion in &judged.expiring {
                 self.jobs[portion.job].retry(Retry::Together(1));
             }
-            release(holds.into_iter().chain([transaction]), patience).await;
             return Ok(Attempt::Postponed);
         }
-        let mut commit = Box::pin(self.commit(transaction, &judged));
+        let mut commit = Box::pin(self.commit(hold, &judged));
         match timeout(lease, &mut commit).await {
-            Ok(Ok(())) => self.run_shards(holds, patience).await,
-            Ok(Err(refusal)) => {
-                release(holds, patience).await;
-                return Err(refusal);
-            }
+            Ok(Ok(())) => self.fix_and_run(chains).await,
+            Ok(Err(refusal)) => return Err(refusal),
             // The chains must not keep their keys for a shard that has failed under the transaction. If that is refused after all, its
             // jobs are like those of a lost hold.
-            Err(_) => drop(join(commit, self.run_shards(holds, patience)).await),
+            Err(_) => drop(join(commit, self.run_chains(&chains, true)).await),
         }
         Ok(Attempt::Made)
     }
 
-    /// Takes a hold for each shard with chains, and a last one for the transaction.
-    async fn hold(&self) -> Option<Vec<Hold>> {
-        let services = &self.executor.services;
-        let mut sets = Vec::from_iter(self.layout.shards.values().map(ShardChains::parts));
-        if !self.layout.staged.is_empty() {
-            sets.push(self.parts(&Vec::from_iter(&self.layout.staged)));
+    /// Runs the chains. The next round need not wait for that, unless the group publishes a message or may be cancelled.
+    async fn fix_and_run(&self, chains: Vec<Claimed<'_>>) {
+        if !self.share.is_for_reads() && !self.jobs.iter().any(|job| job.profile.publishes) {
+            self.turn.fix();
         }
-        self.find_popular_keys();
-        let Some(holds) = Hold::of_each(&services.engine.waits, &sets).await else {
-            // Other tasks release the locks that the group has taken. They run first, or the next round would meet those locks.
-            yield_now().await;
-            return None;
-        };
-        if !lock_time().is_zero() {
-            self.contention.note_wait(Instant::now());
-        }
-        services.counts.count(Counter::WayHeldPipeline);
-        services.counts.add(Counter::LockedForOrder, self.layout.chained_commands);
-        Some(holds)
+        self.run_chains(&chains, true).await;
     }
 
-    /// Asks the shards which of the keys other clients have locked, so that later groups leave those out. These requests are sent before
-    /// the group takes its own locks.
-    fn find_popular_keys(&self) {
-        let services = &self.executor.services;
-        let contention = Rc::clone(self.contention);
-        if !contention.is_recent(Instant::now()) {
-            return;
-        }
-        let map = services.upstreams.map();
-        let ask = |command: &Routed| {
-            (Vec::from_iter(command.key_names().map(|name| key_id(&map, name))), single::is_locked(&services.engine.waits, command))
-        };
-        let asked = Vec::from_iter(self.jobs.iter().flat_map(|job| job.commands()).map(ask));
-        // The group must not keep its locks for the answer of a silent shard.
-        spawn_local(async move {
-            for (keys, is_locked) in asked {
-                if is_locked.await {
-                    contention.note_locked(&keys, Instant::now());
-                }
-            }
+    /// Runs the chains, and keeps all locks until the messages are sent, or for a lease.
+    async fn run_with_messages(&self, chains: Vec<Claimed<'_>>) {
+        let mut work = pin!(async {
+            self.run_chains(&chains, false).await;
+            self.results.close(self.turn);
+            self.results.until_answered().await;
         });
+        if timeout(self.executor.services.config.transactions.lease, &mut work).await.is_err() {
+            self.results.give_up_messages();
+            for (_, claim) in &chains {
+                claim.release_behind(0);
+            }
+            work.await;
+        }
     }
 
-    /// The transaction of the `staged` jobs.
-    fn parts(&self, staged: &[&Portion]) -> Parts {
-        let jobs = || staged.iter().map(|portion| &*self.jobs[portion.job]);
-        part::divide_if(jobs().flat_map(|job| job.commands()).cloned().collect(), jobs().flat_map(|job| &job.conditions).cloned())
+    async fn run_chains(&self, chains: &[Claimed<'_>], releases: bool) {
+        let commands: usize = chains.iter().flat_map(|(chain, _)| &chain.portions).map(|portion| portion.positions.len()).sum();
+        self.executor.services.counts.add(Counter::LockedForOrder, commands as u64);
+        Chains { executor: self.executor, results: &self.results, share: self.share, releases }.run(chains).await;
     }
 
     /// Reads the conditions of the transaction under its locks, unless the prepare alone may check them. It may not beside chains that
     /// write, because these run without waiting for a slow prepare.
-    async fn judge_conditions(&self, hold: &mut Hold) -> Result<Judged<'_>, ExecError> {
+    async fn judge_conditions<'a>(&self, staged: &'a [Portion], hold: &mut Hold) -> Result<Judged<'a>, ExecError> {
         let services = &self.executor.services;
-        let staged = &self.layout.staged;
         let conditions = Vec::from_iter(staged.iter().flat_map(|portion| &self.jobs[portion.job].conditions).cloned());
         // All staged jobs write.
         let chains_write = self.jobs.iter().filter(|job| job.profile.writes).count() > staged.len();
@@ -328,7 +256,7 @@ impl Group<'_> {
     }
 
     async fn commit_jobs(&self, hold: Hold, staged: &[&Portion]) -> Result<(), ExecError> {
-        let mut replies = match hold.exec_parts(&self.parts(staged), None, self.executor.proto).await {
+        let mut replies = match hold.exec_parts(&layout::parts(self.jobs, staged.iter().copied()), None, self.executor.proto).await {
             Ok(Some(Executed::Replies(replies))) => replies.into_iter(),
             Ok(Some(Executed::WatchBroken) | None) => return Err(ExecError::LockWait),
             Err(refusal) if !refusal.may_be_applied() => return Err(refusal),
@@ -347,49 +275,7 @@ impl Group<'_> {
         self.executor.services.counts.add(Counter::TwoPhaseCommitted, transactions.skip(1).count() as u64);
         Ok(())
     }
-
-    async fn run_shards(&self, holds: Vec<Hold>, patience: Duration) {
-        // Without contention the next round need not wait for the release, because its hold follows on the same connection.
-        let awaits_release = self.contention.is_recent(Instant::now());
-        let shards = self.layout.shards.values().zip(holds).map(|(shard, hold)| async move {
-            self.shard(&hold).run(&shard.chains).await;
-            if awaits_release {
-                release([hold], patience).await;
-            }
-        });
-        join_all(shards).await;
-        // A dropped hold is released by another task, which has to send first.
-        yield_now().await;
-    }
-
-    /// Runs the chains, and keeps all locks until the messages are sent, or for a lease.
-    async fn run_with_messages(&self, holds: Vec<Hold>, patience: Duration) {
-        let shards = Vec::from_iter(holds.iter().map(|hold| self.shard(hold)));
-        let mut work = pin!(async {
-            join_all(shards.iter().zip(self.layout.shards.values()).map(|(shard, own)| shard.run(&own.chains))).await;
-            self.results.close();
-            self.results.until_answered().await;
-        });
-        if timeout(self.executor.services.config.transactions.lease, &mut work).await.is_ok() {
-            return release(holds, patience).await;
-        }
-        self.results.give_up_messages();
-        join(release(holds, patience), work).await;
-    }
-
-    fn shard(&self, hold: &Hold) -> HeldShard<'_> {
-        HeldShard { executor: self.executor, results: &self.results, share: self.share, holder: hold.tid() }
-    }
 }
-
-/// Releases `holds`, and waits at most `patience` for that. A shard may have failed, and must not hold up the next round.
-async fn release(holds: impl IntoIterator<Item = Hold>, patience: Duration) {
-    let releases = join_all(holds.into_iter().map(|hold| spawn_local(hold.release())));
-    drop(timeout(patience, releases).await);
-}
-
-/// How long a group waits for a shard that it can do without, beyond a few round trips.
-const PATIENCE: Threshold = Threshold::from_millis(50);
 
 /// A snapshot that takes longer probably waits for a shard or a key that only some of its reads need.
 /// By then a silent shard counts as unhealthy, so the next group leaves it out.

@@ -1,6 +1,5 @@
 //! Keeps a client's unfinished jobs, and begins the next retry or round whenever one can.
 
-use std::mem::replace;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
@@ -8,7 +7,6 @@ use std::time::Instant;
 use futures::StreamExt as _;
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
-use tokio::sync::oneshot;
 use weft_metrics::Counter;
 use weft_routing::order::Jobs;
 use weft_routing::order::profile::UnitKind;
@@ -20,10 +18,10 @@ use weft_shards::upstream::overload::on_behalf_of;
 use weft_txn::with_lock_time;
 
 use super::contention::Contention;
-use super::held::{self, EarlierReads};
 use super::job::{Job, Stage};
-use super::retry;
+use super::turn::{Turn, Turns};
 use super::unit::Unit;
+use super::{held, retry};
 use crate::barrier::Running;
 use crate::clients::budget::Claim;
 use crate::execute::{Executor, Services};
@@ -46,23 +44,13 @@ pub(super) struct Schedule {
     units_begun: u64,
     /// A job has come or a unit has ended since the last round was chosen.
     has_changed: bool,
-    head_start: HeadStart,
+    turns: Turns,
     retry_steps: RetrySteps,
 }
 
 /// The head of the window has to be tried again exclusively, which only the session can do. It tells the scheduler when it
 /// [begins](super::Scheduler::begin_exclusive) and [ends](super::Scheduler::end_exclusive) that.
 pub(in crate::session) struct ExclusiveRetry;
-
-/// The first group may take its locks while the direct reads before it are still in flight, which saves it a round trip.
-#[derive(Default)]
-enum HeadStart {
-    #[default]
-    Possible,
-    /// The group runs no job until this tells it that the reads are answered.
-    Taken(oneshot::Sender<()>),
-    Over,
-}
 
 struct Entry {
     job: Rc<Job>,
@@ -74,8 +62,8 @@ struct Entry {
 enum Manner {
     /// They keep their order by being sent together.
     Free,
-    /// They lock their keys first, perhaps while earlier reads are in flight.
-    Held(Option<EarlierReads>),
+    /// They lock their keys first.
+    Held,
     /// They were direct requests, and get one try that waits for nothing.
     Retry,
 }
@@ -94,7 +82,7 @@ impl Schedule {
         client.register(cx);
         loop {
             let job_count = self.jobs.len();
-            self.poll_rounds(window, cx);
+            self.poll_rounds(cx);
             if client.state.is_killed() {
                 self.remove(|entry| entry.unit.is_none());
                 return Poll::Pending;
@@ -103,7 +91,7 @@ impl Schedule {
             if self.end_retries(window) || self.jobs.len() < job_count {
                 cx.waker().wake_by_ref();
             }
-            if !self.may_begin(window) || !window.writer().has_room() {
+            if !self.may_begin(client) || !window.writer().has_room() {
                 return Poll::Pending;
             }
             let running = ready!(client.context.barrier.poll_enter(cx));
@@ -122,13 +110,14 @@ impl Schedule {
     }
 
     /// Whether a retry or a round might begin now.
-    fn may_begin(&self, window: &Window) -> bool {
+    fn may_begin(&self, client: &Client) -> bool {
+        let window = &client.window;
         if window.has_retries() {
             return window.is_settled() && self.rounds.is_empty();
         }
-        let is_first_round = matches!(self.head_start, HeadStart::Possible);
-        let may_start_early = is_first_round && !window.has_writes() && Optimization::HeadStart.is_allowed();
-        self.has_changed && !self.jobs.is_empty() && self.rounds.len() < ROUNDS_MAX && (window.is_settled() || may_start_early)
+        let rounds_max = if client.context.config.pipeline_order == PipelineOrder::All { ORDERED_ROUNDS_MAX } else { UNORDERED_ROUNDS_MAX };
+        let has_waiting = self.jobs.iter().rev().any(|entry| entry.unit.is_none());
+        self.has_changed && has_waiting && self.rounds.len() < rounds_max && self.turns.may_go_on() && window.is_settled()
     }
 
     /// How the head of the window goes again, if that has to come before the next round.
@@ -136,7 +125,7 @@ impl Schedule {
         if client.window.has_retries() {
             return Some(self.retry_steps.next(client.window.head()));
         }
-        let is_at_head = client.window.is_settled() && self.rounds.is_empty();
+        let is_at_head = self.rounds.is_empty();
         let must_be_alone = self.jobs[0].job.is_exclusive(client.context.barrier.placement());
         (is_at_head && must_be_alone).then_some(Retry::Exclusive)
     }
@@ -179,24 +168,8 @@ impl Schedule {
         if self.is_running() { Jobs::Running { are_plain: !self.has_atomic } } else { Jobs::Waiting }
     }
 
-    /// Drops a group that waits for earlier reads, and with it its locks. The retry of such a read may need those keys.
-    pub(super) fn cancel_head_start(&mut self) {
-        if let HeadStart::Taken(_) = replace(&mut self.head_start, HeadStart::Over) {
-            self.rounds.clear();
-            self.end_units(&[self.units_begun]);
-        }
-    }
-
     /// Lets the rounds go on.
-    fn poll_rounds(&mut self, window: &Window, cx: &mut Context<'_>) {
-        if window.has_retries() {
-            self.cancel_head_start();
-        } else if window.is_settled()
-            && let HeadStart::Taken(group) = replace(&mut self.head_start, HeadStart::Over)
-        {
-            // The group may have given up.
-            let _ = group.send(());
-        }
+    fn poll_rounds(&mut self, cx: &mut Context<'_>) {
         let mut ended = Vec::new();
         for round in &mut self.rounds {
             while let Poll::Ready(Some(unit)) = round.poll_next_unpin(cx) {
@@ -217,22 +190,17 @@ impl Schedule {
         }
         self.remove(|entry| entry.unit.is_none() && entry.job.is_answered());
         self.rounds.retain(|round| !round.is_empty());
+        if self.rounds.is_empty() {
+            self.turns = Turns::default();
+        }
         self.has_changed = true;
     }
 
     /// Begins the next round, if there is one.
     fn begin_round(&mut self, client: &Client, runner: &Rc<Runner>) {
-        let is_early = !client.window.is_settled();
         let round = FuturesUnordered::new();
         match self.next_round(client) {
-            Round::Held(group) if is_early && self.jobs[0].job.profile.writes => {
-                let (sender, earlier) = oneshot::channel();
-                self.head_start = HeadStart::Taken(sender);
-                client.context.counts.count(Counter::WayHeadStart);
-                round.push(self.begin_jobs(&group, runner, Manner::Held(Some(earlier))));
-            }
-            _ if is_early => self.head_start = HeadStart::Over,
-            Round::Held(group) => round.push(self.begin_jobs(&group, runner, Manner::Held(None))),
+            Round::Held(group) => round.push(self.begin_jobs(&group, runner, Manner::Held)),
             Round::Free(units) if units.is_empty() => self.has_changed = false,
             Round::Free(units) => {
                 for unit in &units {
@@ -253,6 +221,7 @@ impl Schedule {
         let policy = RoundPolicy {
             order: context.config.pipeline_order,
             is_strict: context.is_strict(),
+            may_lock_ahead: Optimization::LockAhead.is_allowed(),
             may_defer_messages: has_messages && may_defer_messages(&context.services),
             group_max: context.contention.group_max(now),
             script_group_max: group_backoff::CALLS_MAX,
@@ -263,15 +232,17 @@ impl Schedule {
     /// The first jobs, as many as may be in flight together.
     fn candidates(&self, client: &Client) -> Vec<Waiting<'_>> {
         let placement = client.context.barrier.placement();
-        let order = client.context.config.pipeline_order;
+        let mut candidates = Vec::with_capacity(self.jobs.len());
+        let is_ordered = client.context.config.pipeline_order == PipelineOrder::All;
+        // In an ordered pipeline, the limits are those of each round.
+        let uncounted = if is_ordered { self.jobs.iter().take_while(|entry| entry.unit.is_some()).count() } else { 0 };
         // Replies pile up behind a first job that waits.
-        let count_max = if client.window.buffered() > pace::REPLY_BYTES_MAX { 1 } else { JOBS_MAX };
-        let mut candidates = Vec::with_capacity(self.jobs.len().min(count_max));
+        let count_max = if client.window.buffered() > pace::REPLY_BYTES_MAX { 1 } else { uncounted + JOBS_MAX };
         let mut keys = 0;
         let mut load = 0;
         let mut only_reads = true;
         for (number, Entry { job, unit }) in self.jobs.iter().take(count_max).enumerate() {
-            keys += job.profile.keys.len();
+            keys += if number < uncounted { 0 } else { job.profile.keys.len() };
             // Reads that travel without a write can be dropped and repeated.
             only_reads &= job.is_plain_read();
             if !only_reads && let Some(kind) = job.pace_key {
@@ -280,11 +251,7 @@ impl Schedule {
             if keys > KEYS_MAX || load > pace::CAPACITY || job.is_exclusive(placement) {
                 break;
             }
-            let is_running = unit.is_some();
-            candidates.push(Waiting { number, profile: &job.profile, is_running, unit_max: job.unit_max() });
-            if is_running && order == PipelineOrder::All {
-                break;
-            }
+            candidates.push(Waiting { number, profile: &job.profile, is_running: unit.is_some(), unit_max: job.unit_max() });
         }
         candidates
     }
@@ -306,10 +273,18 @@ impl Schedule {
         for job in &jobs {
             job.stage.set(Stage::Running);
         }
+        let is_ordered = runner.executor.services.config.pipeline_order == PipelineOrder::All;
+        let turn = if is_ordered { self.turns.next(number) } else { Turns::default().next(number) };
+        runner.executor.services.counts.add(Counter::WayLockAhead, u64::from(!turn.is_first()));
         let window = Rc::clone(&jobs[0].window);
         let runner = Rc::clone(runner);
         let work = async move {
-            runner.run(&jobs, manner).await;
+            runner.run(&jobs, manner, &turn).await;
+            if jobs.iter().all(|job| job.is_answered()) {
+                turn.fix();
+            } else {
+                turn.leave_unrun();
+            }
             number
         };
         Box::pin(on_behalf_of(window, with_lock_time(work)))
@@ -337,16 +312,17 @@ impl Runner {
         })
     }
 
-    async fn run(&self, jobs: &[Rc<Job>], manner: Manner) {
+    async fn run(&self, jobs: &[Rc<Job>], manner: Manner, turn: &Turn) {
         let begun = Instant::now();
         match manner {
             Manner::Retry => return Box::pin(retry::run(&Unit::new(&self.executor, jobs, &self.claim))).await,
-            Manner::Held(earlier) => Box::pin(held::run(&self.executor, jobs, &self.claim, &self.contention, earlier)).await,
+            Manner::Held => Box::pin(held::run(&self.executor, jobs, &self.claim, &self.contention, turn)).await,
+            Manner::Free if !turn.take().await => return,
             Manner::Free => {
                 let unit = Unit::new(&self.executor, jobs, &self.claim);
                 unit.supervise(unit.run()).await;
                 if unit.has_unmet.get() {
-                    Box::pin(held::run_met_conditions(&unit, &self.contention)).await;
+                    Box::pin(held::run_met_conditions(&unit, &self.contention, turn)).await;
                 }
             }
         }
@@ -366,9 +342,7 @@ fn may_lock(services: &Services, contention: &Contention, job: &Job, now: Instan
         Some(place) => shards.is_well(place.shard),
         None => job.places().all(|place| shards.is_well(place.shard)),
     };
-    are_well
-        && (!locks_anyway || shards.may_commit(job.places()))
-        && (locks_anyway || !job.profile.keys.iter().any(|key| contention.is_popular(*key, now)))
+    are_well && (!locks_anyway || shards.may_lock(job.places())) && (locks_anyway || !contention.is_any_busy(&job.profile.keys, now))
 }
 
 /// See [`RoundPolicy::may_defer_messages`].
@@ -382,4 +356,7 @@ const JOBS_MAX: usize = 192;
 const KEYS_MAX: usize = 1024;
 
 /// With more rounds, jobs that come one by one wait for each other, and share their costs.
-const ROUNDS_MAX: usize = 8;
+const UNORDERED_ROUNDS_MAX: usize = 8;
+
+/// Ordered rounds take twice as long, and share their holds anyway.
+const ORDERED_ROUNDS_MAX: usize = 64;

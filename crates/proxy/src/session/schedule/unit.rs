@@ -41,6 +41,11 @@ impl<'a> Unit<'a> {
         Self { executor, jobs, share: Share::new(claim, reads_max), has_unmet: Cell::new(false) }
     }
 
+    /// A unit that is never cancelled, and so has the memory of one that writes.
+    pub(super) fn lasting(executor: &'a Executor, jobs: &'a [Rc<Job>], claim: &Rc<Claim>) -> Self {
+        Self { executor, jobs, share: Share::new(claim, None), has_unmet: Cell::new(false) }
+    }
+
     /// Whether a reply was too large for the unit's memory.
     pub(super) fn has_lacked_room(&self) -> bool {
         self.share.was_refused()

@@ -1,22 +1,25 @@
--- Runs chains of plain commands at several participants, where `holder` holds their keys. Answers the replies of the links that have run.
--- It stops where the hold is lost, where a shared lock stands in for a watch, before a link that the server would refuse, and when the
--- replies have 256 KiB.
--- ARGV: the packed fields below, then the packed parameters of `run_chain` for each chain.
+-- Runs plain commands at the participants of a shared hold, and releases their locks.
+-- For each participant it answers how many commands of its links have run, or -1 if not even its SETs have; then 1 if it has released the
+-- locks; then the replies. It runs nothing where the hold is lost, or where a shared lock stands in for a watch. It stops before a link
+-- that the server would refuse, and when the replies have 256 KiB. It releases locks only where all links have run.
+-- ARGV: the packed fields below, then the packed parameters of `run_participant` for each participant.
 local commands, rights = require('commands'), require('rights')
 local holder, proto = cmsgpack.unpack(ARGV[1])
-local run, denial = commands.run, rights.denial
+local try, run, denial = redis.pcall, commands.run, rights.denial
 local replies, reply_count, bytes = {}, 0, 0
 
--- Runs the link at args[at], and returns the position behind it. Returns nil and runs nothing if the server would refuse a command.
+-- Runs the link at args[at], and returns the position behind it. Returns nil if the server would refuse a command, or if the link only
+-- reads and its replies raise the total above 1 MiB. The link has no reply then.
 local function run_link(args, at)
-  local count, behind = args[at], at + 1
+  local count, writes, before = args[at], args[at + 1], reply_count
+  local behind = at + 2
   for i = 1, count do
     local first = behind + 2
     behind = first + args[behind]
     -- The first command needs this check only if it fails, because nothing has run by then.
     if i > 1 and denial(args, first, behind - 1) then return end
   end
-  behind = at + 1
+  behind = at + 2
   for i = 1, count do
     local first = behind + 2
     behind = first + args[behind]
@@ -31,27 +34,45 @@ local function run_link(args, at)
     reply_count = reply_count + 1
     replies[reply_count] = reply
   end
-  return behind
+  if writes or bytes <= 1048576 then return behind end
+  for i = reply_count, before + 1, -1 do replies[i] = nil end
+  reply_count = before
 end
 
--- The remaining parameters are `share_count` shared locks, and then the links. A link is the number of its commands, and these as for
--- guarded. Nested lists would take twice as long to unpack.
-local function run_chain(lock_set, share_count, ...)
-  local args = { ... }
+-- The remaining parameters are these lists, and the numbers are the positions at which they end: names that must not exist, the exclusive
+-- and the shared locks to release, and the arguments of an MSET. The links follow. A link is the number of its commands, whether it writes,
+-- and the commands as for guarded. Nested lists would take twice as long to unpack. If `is_last`, the holder has no other lock here.
+local function run_participant(lock_set, holds, is_last, absent, exclusive, shared, sets, ...)
+  local args, head = { ... }, reply_count + 1
+  reply_count = head + 1
+  replies[head], replies[head + 1] = -1, 0
   -- The server refuses this EXISTS if the slot is elsewhere, or moves key by key.
-  if redis.pcall('EXISTS', unpack(args, 1, share_count)) ~= 0 or redis.pcall('SISMEMBER', lock_set, holder) ~= 1 then return false end
-  local at = share_count + 1
-  while args[at] do
-    at = bytes < 262144 and run_link(args, at)
-    if not at then return false end
+  if try('EXISTS', unpack(args, 1, absent)) ~= 0 then return end
+  -- Whoever takes a lock away removes its owner from the lock set. So a member has all of its locks, and the only member has all locks.
+  local members = is_last and try('SRANDMEMBER', lock_set, '2')
+  local is_alone = members and members[1] == holder and not members[2]
+  if not is_alone and try('SISMEMBER', lock_set, holder) ~= 1 then return end
+  if sets > shared and try('MSET', unpack(args, shared + 1, sets)).err then return end
+
+  local at = sets + 1
+  while at and args[at] do at = bytes < 262144 and run_link(args, at) end
+  replies[head] = reply_count - head - 1
+  if not at then return end
+
+  if is_alone then
+    if type(try('DEL', lock_set, holds, unpack(args, absent + 1, shared))) == 'number' then replies[head + 1] = 1 end
+    return
   end
-  return true
+  if exclusive > absent and type(try('DEL', unpack(args, absent + 1, exclusive))) ~= 'number' then return end
+  for i = exclusive + 1, shared do
+    if type(try('HDEL', args[i], holder)) ~= 'number' then return end
+  end
+  if is_last and (type(try('SREM', lock_set, holder)) ~= 'number' or type(try('HDEL', holds, holder)) ~= 'number') then return end
+  replies[head + 1] = 1
 end
 
 if proto == '3' then redis.setresp(3) end
-for at = 2, #ARGV do
-  if not run_chain(cmsgpack.unpack(ARGV[at])) then break end
-end
+for at = 2, #ARGV do run_participant(cmsgpack.unpack(ARGV[at])) end
 -- Only in RESP2 does false become a null for a client of either version.
 if proto == '3' then redis.setresp(2) end
 return replies

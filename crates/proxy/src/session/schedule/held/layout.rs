@@ -1,14 +1,11 @@
-//! Divides the jobs of a held group into its transaction, its chains and its snapshot, which have no key in common.
+//! Divides the jobs of a held group into its transaction and its chains, which have no key in common.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use foldhash::HashMap;
 use smallvec::SmallVec;
 use weft_routing::order::components::{Components, Contents};
 use weft_routing::route::Place;
-use weft_routing::slot_map::{ShardId, SlotMap};
-use weft_settings::ways::Optimization;
 use weft_txn::part::{self, Parts};
 
 use super::results::Portion;
@@ -19,27 +16,8 @@ use crate::session::schedule::job::Job;
 pub(super) struct Layout<'a> {
     /// The jobs of the transaction.
     pub(super) staged: Vec<Portion>,
-    pub(super) shards: BTreeMap<ShardId, ShardChains<'a>>,
-    /// The reads of the snapshot, which take no locks.
-    pub(super) unlocked: Vec<Portion>,
-    /// How many of the client's commands are in the chains, with MULTI and EXEC.
-    pub(super) chained_commands: u64,
-}
-
-/// How a group treats the reads that share no key with its writes and scripts.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Reads {
-    Locked,
-    /// They form a snapshot, if that saves enough to pay for its round trip.
-    Unlocked,
-}
-
-/// The chains of one shard, which share a hold.
-#[derive(Default)]
-pub(super) struct ShardChains<'a> {
     /// In the order of their first jobs, so that few replies have to wait in memory for earlier ones.
     pub(super) chains: Vec<Chain<'a>>,
-    indices: HashMap<ChainName, usize>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -57,87 +35,59 @@ pub(super) struct Chain<'a> {
 }
 
 impl<'a> Layout<'a> {
-    pub(super) fn of(jobs: &'a [Rc<Job>], map: &SlotMap, reads: Reads) -> Self {
-        let mut components = Components::with_capacity(jobs.len());
-        for job in jobs {
-            components.add(&job.profile);
-        }
-        let is_independent_read = |number| !components.contents(number).intersects(Contents::WRITE | Contents::SCRIPT);
-        let independent_reads = || (0..jobs.len()).filter(|number| is_independent_read(*number)).map(|number| &*jobs[number]);
-        let pays = have_many_participants(independent_reads()) && 2 * independent_reads().count() >= jobs.len();
-        let has_snapshot = reads == Reads::Unlocked && Optimization::UnlockedReads.is_taken(pays);
+    pub(super) fn of(jobs: &'a [Rc<Job>]) -> Self {
+        // Plain commands of one participant need not be told apart, because all of them share a chain.
+        let components = jobs.iter().any(|job| !job.profile.is_plain).then(|| {
+            let mut components = Components::with_capacity(jobs.len());
+            for job in jobs {
+                components.add(&job.profile);
+            }
+            components
+        });
         let mut layout = Self::default();
+        let mut indices = HashMap::default();
         for (number, job) in jobs.iter().enumerate().filter(|(_, job)| !job.profile.is_message()) {
-            let contents = components.contents(number);
+            let root_if = |contents| components.as_ref().filter(|all| all.contents(number).contains(contents)).map(|all| all.root(number));
             let whole = Portion { job: number, positions: (0..job.commands().count()).collect() };
-            if contents.contains(Contents::TRANSACTION) {
+            if root_if(Contents::TRANSACTION).is_some() {
                 layout.staged.push(whole);
-            } else if has_snapshot && is_independent_read(number) {
-                layout.unlocked.push(whole);
-            } else {
-                let component = contents.contains(Contents::SCRIPT).then(|| components.root(number));
-                layout.add_to_chains(job, whole, component, map);
+                continue;
+            }
+            let component = root_if(Contents::SCRIPT);
+            let mut push = |place, link, portion| {
+                let index = *indices.entry(ChainName { place, component }).or_insert(layout.chains.len());
+                if index == layout.chains.len() {
+                    layout.chains.push(Chain { place, links: Vec::new(), portions: SmallVec::new() });
+                }
+                layout.chains[index].links.push(link);
+                layout.chains[index].portions.push(portion);
+            };
+            match (job.profile.unit_kind.place(), &job.call) {
+                (Some(place), Some(call)) => push(place, Chained::Script(call), whole),
+                (Some(place), None) => push(place, job.link_of(job.commands().cloned().collect()), whole),
+                (None, _) => {
+                    for (place, part) in part::divide(job.commands().cloned().collect()) {
+                        let (positions, commands) = part.commands.into_iter().unzip();
+                        push(place, job.link_of(commands), Portion { job: number, positions });
+                    }
+                }
             }
         }
         layout
     }
+}
 
-    fn add_to_chains(&mut self, job: &'a Job, whole: Portion, component: Option<usize>, map: &SlotMap) {
-        self.chained_commands += if job.is_exec { whole.positions.len() as u64 + 2 } else { 1 };
-        let mut push = |place: Place, link, portion| {
-            self.shards.entry(place.followed(map).shard).or_default().push(ChainName { place, component }, link, portion);
-        };
-        match (job.profile.unit_kind.place(), &job.call) {
-            (Some(place), Some(call)) => push(place, Chained::Script(call), whole),
-            (Some(place), None) => push(place, job.link_of(job.commands().cloned().collect()), whole),
-            (None, _) => {
-                for (place, part) in part::divide(job.commands().cloned().collect()) {
-                    let (positions, commands) = part.commands.into_iter().unzip();
-                    push(place, job.link_of(commands), Portion { job: whole.job, positions });
-                }
-            }
-        }
+impl Chain<'_> {
+    /// Keeps only the links of the first `count` jobs.
+    pub(super) fn truncate(&mut self, count: usize) {
+        let kept = self.portions.partition_point(|portion| portion.job < count);
+        self.links.truncate(kept);
+        self.portions.truncate(kept);
     }
 }
 
-impl<'a> ShardChains<'a> {
-    /// All that their hold must cover.
-    pub(super) fn parts(&self) -> Parts {
-        let mut parts = Parts::new();
-        for chain in &self.chains {
-            let part = parts.entry(chain.place).or_default();
-            part.commands.reserve(chain.links.len());
-            for link in chain.links.iter().map(Chained::link) {
-                part.commands.extend(link.commands().iter().cloned().enumerate());
-                part.conditions.extend_from_slice(link.conditions());
-            }
-        }
-        parts
-    }
-
-    fn push(&mut self, name: ChainName, link: Chained<'a>, portion: Portion) {
-        let index = *self.indices.entry(name).or_insert(self.chains.len());
-        if index == self.chains.len() {
-            self.chains.push(Chain { place: name.place, links: Vec::with_capacity(1), portions: SmallVec::new() });
-        }
-        self.chains[index].links.push(link);
-        self.chains[index].portions.push(portion);
-    }
+/// The transaction of the `staged` ones among `jobs`.
+pub(super) fn parts<'a>(jobs: &[Rc<Job>], staged: impl Iterator<Item = &'a Portion> + Clone) -> Parts {
+    let staged = staged.map(|portion| &*jobs[portion.job]);
+    part::divide_if(staged.clone().flat_map(Job::commands).cloned().collect(), staged.flat_map(|job| &job.conditions).cloned())
 }
-
-fn have_many_participants<'a>(reads: impl Iterator<Item = &'a Job>) -> bool {
-    let mut participants = Vec::with_capacity(SNAPSHOT_PARTICIPANTS_MIN);
-    for place in reads.flat_map(Job::places) {
-        if !participants.contains(&place) {
-            participants.push(place);
-        }
-        if participants.len() == SNAPSHOT_PARTICIPANTS_MIN {
-            return true;
-        }
-    }
-    false
-}
-
-/// Locks cost much for each participant, and little for each further key there. At fewer participants, they take about as much CPU time as
-/// a snapshot, and one round trip less.
-const SNAPSHOT_PARTICIPANTS_MIN: usize = 8;

@@ -1,7 +1,7 @@
 //! Gathers what the participants answer to the jobs of a held group, and answers the jobs in their order.
 //!
-//! A job may not run, as when its hold is lost. If no later job has written, it waits again, and so do all behind it: their reads have not
-//! been answered. Otherwise other clients may have seen that write, and the job can only keep its order by failing.
+//! A job may not run, as when its hold is lost. If no later job has written and no later round was sent, it waits again, and so do all
+//! behind it: their reads have not been answered. Otherwise the job can only keep its order by failing.
 
 use std::cell::{Cell, RefCell};
 use std::mem::take;
@@ -17,6 +17,7 @@ use crate::execute::{Executor, notes};
 use crate::session::pace::REPLY_BYTES_MAX;
 use crate::session::schedule::job::Job;
 use crate::session::schedule::share::Share;
+use crate::session::schedule::turn::Turn;
 
 /// The results of `jobs` so far, by their numbers in the group.
 pub(super) struct Results<'a> {
@@ -133,9 +134,10 @@ impl<'a> Results<'a> {
     }
 
     /// Notes that nothing more will run.
-    pub(super) fn close(&self) {
-        let mut is_overtaken = false;
-        for gathered in self.gathered.borrow_mut().iter_mut().rev() {
+    pub(super) fn close(&self, turn: &Turn) {
+        let mut all = self.gathered.borrow_mut();
+        let mut is_overtaken = all.iter().any(|gathered| gathered.missing > 0) && !turn.leave_unrun();
+        for gathered in all.iter_mut().rev() {
             if gathered.missing > 0 && (is_overtaken || gathered.may_have_written) {
                 gathered.missing = 0;
                 gathered.error = Some(if gathered.may_have_written { ExecError::OutcomeUnknown } else { ExecError::LockWait });

@@ -1,0 +1,74 @@
+//! Lets each round of a connection wait until the one before it is fixed, by the rules of [`Progress`].
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use tokio::sync::oneshot;
+use weft_routing::order::progress::Progress;
+
+/// The rounds of a connection that are under way and keep their order.
+#[derive(Default)]
+pub(super) struct Turns {
+    progress: Rc<Cell<Progress>>,
+    /// Resolves when the last round is fixed.
+    last: Option<oneshot::Receiver<()>>,
+}
+
+/// The place of one round among them. Dropping it before it is [fixed](Self::fix) cancels all later rounds.
+pub(super) struct Turn {
+    round: u64,
+    is_first: bool,
+    progress: Rc<Cell<Progress>>,
+    earlier: Cell<Option<oneshot::Receiver<()>>>,
+    fixed: Cell<Option<oneshot::Sender<()>>>,
+}
+
+impl Turns {
+    /// The turn of the next round, which has this number.
+    pub(super) fn next(&mut self, round: u64) -> Turn {
+        let (fixed, last) = oneshot::channel();
+        let earlier = self.last.replace(last);
+        Turn { round, is_first: earlier.is_none(), progress: Rc::clone(&self.progress), earlier: earlier.into(), fixed: Some(fixed).into() }
+    }
+
+    /// See [`Progress::may_go_on`].
+    pub(super) fn may_go_on(&self) -> bool {
+        self.progress.get().may_go_on()
+    }
+}
+
+impl Turn {
+    /// Whether no earlier round was under way when this one began.
+    pub(super) fn is_first(&self) -> bool {
+        self.is_first
+    }
+
+    /// Waits until the earlier rounds are fixed. Returns whether this one may be sent. After `false` or a cancellation, it must not be.
+    pub(super) async fn take(&self) -> bool {
+        if let Some(earlier) = self.earlier.take()
+            && earlier.await.is_err()
+        {
+            return false;
+        }
+        self.change(Progress::send)
+    }
+
+    /// Lets the next round be sent.
+    pub(super) fn fix(&self) {
+        // The next round may have given up.
+        let _ = self.fixed.take().map(|fixed| fixed.send(()));
+    }
+
+    /// See [`Progress::leave_unrun`].
+    pub(super) fn leave_unrun(&self) -> bool {
+        self.fixed.take();
+        self.change(Progress::leave_unrun)
+    }
+
+    fn change(&self, change: fn(&mut Progress, u64) -> bool) -> bool {
+        let mut progress = self.progress.get();
+        let result = change(&mut progress, self.round);
+        self.progress.set(progress);
+        result
+    }
+}
