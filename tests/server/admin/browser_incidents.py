@@ -238,6 +238,33 @@ def a_stalled_transaction_counts_once_and_its_client_is_named():
         tab.must_fit("stalled", width)
 
 
+def settle_for_ever():
+    """Starts an endless script that locks `b`, `c`, `a` and `d`, and blocks the first shard. Opens another weft's console, and returns that weft."""
+    # The shard only seems silent, because it never gets to answer BUSY.
+    near, far = shard("--busy-reply-threshold", 600_000), shard()
+    times = "upstream: {reply_timeout_ms: 120000}\ntransactions: {patience_ms: 120000, lock_wait_timeout_ms: 120000}"
+    owner, other = (Weft(static(near, far), times) for _ in range(2))
+    tab.open(other.url)
+    tab.must_show("#headline", "All is well")
+    script = "-- settle\nwhile true do end return redis.call('DEL', unpack(KEYS))"
+    owner.send("CLIENT SETNAME billing", f"EVAL {json.dumps(script)} 4 {NEAR} c {FAR} d")
+    tab.must_show("#status", "shard s0 does not answer")
+    return other
+
+
+def a_script_that_blocks_a_shard_does_not_hide_its_locks():
+    weft = settle_for_ever()
+    weft.send(f"GET {NEAR}")
+    tab.must_show("#waiting", f"GET {NEAR}")
+    weft.send(f"GET {FAR}")
+    tab.must_show("#locks", "billing", "-- settle", "at another weft")
+    # That look at the locks has asked the blocked shard too, which must not put off the next one.
+    weft.send("GET d")
+    tab.must_show("#waiting", "GET d")
+    tab.await_polls(2)
+    assert "d" in tab.text("#locks tbody").splitlines(), tab.text("#locks-section")
+
+
 def a_starting_weft_says_what_it_waits_for():
     with socket.create_server(("127.0.0.1", 0)) as silent:
         seed = f"127.0.0.1:{silent.getsockname()[1]}"
