@@ -9,6 +9,8 @@ use crate::txn::operators::field;
 
 const SCRIPT: &str = "-- nightly totals\nreturn redis.call('MSET', KEYS[1], ARGV[1], KEYS[2], ARGV[1])";
 
+const NO_OWNER: &str = "and the other shards know of no transaction with this key";
+
 /// Two keys, of which only the first can be locked: the shard of the second has suspended writes.
 fn stall_second(shards: &Shards) -> [String; 2] {
     shards.servers()[1].client().must_ok("CLIENT PAUSE 120000 WRITE");
@@ -92,6 +94,63 @@ fn any_weft_names_the_client_and_the_script_that_hold_a_key() {
     assert_eq!(visible("ada", "+slowlog ~*"), [true, false, false, false]);
     assert_eq!(visible("bob", "+client|list"), [true, true, false, false]);
     assert_eq!(visible("eve", "+client|list +slowlog ~wage:*"), [true; 4]);
+}
+
+/// Checks that LOCKS of the key `missing` names the client `billing`, its lock on `locked`, and the missing shard. Returns that shard.
+#[track_caller]
+fn must_name_likely_owner(operator: &mut Client, missing: &str, locked: &str) -> String {
+    let lock = lock_with_client(operator, missing);
+    assert_eq!(field(&first(&lock, "clients"), "name"), "billing".into());
+    assert_eq!([field(&lock, "on"), field(&lock, "tid")], [locked.into(), field(&lock_with_client(operator, locked), "tid")]);
+    let shard = field(&lock, "missing-shard").text().unwrap();
+    let explained = operator.call(&["WEFT", "EXPLAIN", "GET", missing]);
+    assert_eq!(field(&first(&explained, "keys"), "shard"), shard.as_str().into());
+    shard
+}
+
+#[test]
+fn the_other_shards_name_the_likely_owner_of_a_key_at_a_stalled_shard() {
+    let mut shards = Shards::start(Mode::Static, Flavor::main(), 2);
+    let owner = patient(&shards).start();
+    // The client gives up before this time-out, so LOCKS answers only if it does not wait for the shard.
+    let other = Weft::setup(&shards).set("upstream.reply_timeout_ms", 60_000).start();
+    let mut billing = named(&owner, "billing");
+    let mut operator = other.client();
+    let [near, far] = stall_second(&shards);
+    billing.send(&["MSET", &near, "1", &far, "1"]);
+    lock_with_client(&mut operator, &near);
+    shards.server(1).process().pause();
+
+    let shard = must_name_likely_owner(&mut operator, &far, &near);
+    let unused = shards.key_on(1, "unused:");
+    let refusal = operator.call(&["WEFT", "TXN", "LOCKS", &unused]);
+    assert_eq!(refusal, Reply::Error(format!("UNAVAILABLE the key's shard does not answer, {NO_OWNER} (failing: {shard})")));
+
+    operator.must_ok("ACL SETUSER ada on >p +weft|txn +client|list ~wage:*");
+    operator.must_ok("AUTH ada p");
+    let lock = lock_with_client(&mut operator, &far);
+    assert!(field(&lock, "on") == Reply::Nil && !words(&lock).contains(&near), "{lock:?}");
+}
+
+#[test]
+fn the_other_shards_name_the_script_that_blocks_the_shard_of_a_key() {
+    for mode in Mode::ALL {
+        let shards = Shards::start_with(mode, Flavor::main(), 2, &["--busy-reply-threshold", "50"]);
+        let owner = patient(&shards).start();
+        let other = Administered::start(&shards);
+        let mut billing = named(&owner, "billing");
+        let mut operator = other.weft.client();
+        let mut probes = [0, 1].map(|shard| shards.servers()[shard].client());
+        let keys = [0, 1].map(|shard| shards.key_on(shard, "k"));
+        billing.send(&["EVAL", "while true do end return redis.call('DEL', KEYS[1], KEYS[2])", "2", &keys[0], &keys[1]]);
+        let is_busy = |probe: &mut Client| matches!(probe.call("PING"), Reply::Error(text) if text.starts_with("BUSY"));
+        let busy = eventually_some(PATIENCE, "the script blocks a shard", || probes.iter_mut().position(is_busy));
+
+        let shard = must_name_likely_owner(&mut operator, &keys[busy], &keys[1 - busy]);
+        let unused = shards.key_on(busy, "unused:");
+        let refusal = Reply::Error(format!("UNAVAILABLE the key's shard is busy with a script, {NO_OWNER} (failing: {shard})"));
+        eventually(PATIENCE, "the shard is called busy", || operator.call(&["WEFT", "TXN", "LOCKS", &unused]) == refusal);
+    }
 }
 
 #[test]

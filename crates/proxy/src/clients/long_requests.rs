@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use weft_settings::threshold::Threshold;
 use weft_txn::TxnId;
@@ -45,6 +46,12 @@ impl LongRequest {
     /// Whether it has begun `tid`, which is a transaction of its own proxy.
     pub(crate) fn owns(&self, tid: TxnId) -> bool {
         self.worker == tid.incarnation && self.sequences.contains(&tid.sequence)
+    }
+
+    /// Its first keys, without those whose names are not known exactly.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = Bytes> {
+        let names = self.calls.iter().flat_map(|call| &call.keys);
+        names.filter(|name| name.is_exact).map(|name| Bytes::from(name.text.clone()))
     }
 
     /// How long it has taken, or has taken until now.

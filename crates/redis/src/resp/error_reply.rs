@@ -355,6 +355,11 @@ pub const INTERNAL_KEY: &str = "ERR keys that begin with '__weft:' are reserved 
 /// A client subscribes to a channel by which weft counts subscribers.
 pub const MARKER_CHANNEL: &str = "ERR channels that begin with '__weft:n1:' are reserved for weft";
 
+/// WEFT TXN LOCKS, when the key's `shard` is in this `state`, and the other shards do not help.
+pub fn locks_unknown(shard: &str, state: &str) -> String {
+    format!("UNAVAILABLE the key's shard {state}, and the other shards know of no transaction with this key (failing: {shard})")
+}
+
 /// WEFT RELOAD, when the configuration cannot be used.
 pub fn not_reloaded(reason: &str) -> String {
     format!("ERR The configuration was not reloaded and nothing has changed: {reason}")

@@ -14,7 +14,6 @@ use weft_metrics::Losses;
 use weft_redis::acl::{self, Entry, Reason};
 use weft_redis::command;
 use weft_redis::resp::{Info, Proto, ReplyWriter, Request, Value};
-use weft_routing::route::Place;
 use weft_routing::slot_map::ShardId;
 use weft_shards::topology::Report;
 
@@ -92,11 +91,8 @@ impl OperatorCommands {
 
     /// `None` if `key` is free, or its shard does not tell soon.
     async fn locked_key(&self, db: u32, key: Bytes) -> Option<LockedKey> {
-        let shards = &self.engine.shards;
-        let place = Place::of(&shards.upstreams.map(), db, &key)?;
-        // The owner's script may block this shard, and must not hide its locks at the others.
-        let asking = shards.unless_silent(place.shard, self.lock_owners(&key, db));
-        let owners = timeout(LOCKS_TIME_MAX, asking).await.ok()?.ok()?;
+        let place = self.place_of(&key, db).ok()?;
+        let owners = timeout(LOCKS_TIME_MAX, self.owners_at(place, &key)).await.ok()?.ok()?;
         (!owners.is_empty()).then_some(LockedKey { db, key, owners })
     }
 

@@ -27,6 +27,9 @@ use super::OperatorCommands;
 use crate::clients::LongRequests;
 use crate::clients::long_requests::{LONG_TRANSACTION, LongRequest, unix_ms};
 
+/// The requests with long transactions, by the ID of their proxy.
+pub(super) type Notices = HashMap<u64, Vec<LongRequest>>;
+
 /// Keeps the notice of this process at the shards.
 pub(crate) struct NoticePoster {
     proxy: ProxyId,
@@ -80,26 +83,49 @@ impl OperatorCommands {
         let age = Duration::from_millis(unix_ms().saturating_sub(newest_ms));
         sleep((LONG_TRANSACTION.duration() + POSTING_TIME).saturating_sub(age)).await;
 
-        let mut notices = HashMap::from([(self.proxy.0, self.long_requests.lock_owners())]);
-        let shards = &self.engine.shards;
-        let others = Vec::from_iter(shards.upstreams.map().ids().filter(|id| Some(*id) != first && shards.is_well(*id)));
-        for asked in [Vec::from_iter(first), others] {
-            let mut lists = FuturesUnordered::from_iter(asked.into_iter().map(|shard| self.engine.recovery.operator.client_list(shard)));
-            let reading = async {
-                while tids.iter().any(|tid| !notices.contains_key(&tid.proxy))
-                    && let Some(list) = lists.next().await
-                {
-                    for (proxy, requests) in list.iter().flat_map(|list| list.lines()).filter_map(decode) {
-                        notices.entry(proxy).or_insert(requests);
-                    }
-                }
-            };
-            // A shard that has just stalled must not hold up the answer.
-            let _ = timeout(LONG_TRANSACTION.duration() + READING_TIME, reading).await;
-        }
-        let owners = |tid: &TxnId| notices.get(&tid.proxy).into_iter().flatten().filter(|request| request.owns(*tid)).cloned().collect();
-        tids.iter().map(owners).collect()
+        let mut notices = self.own_notice();
+        let has_all = |notices: &Notices| tids.iter().all(|tid| notices.contains_key(&tid.proxy));
+        self.read_notices(first.as_slice(), &mut notices, has_all).await;
+        self.read_notices(&self.well_shards_except(first.as_slice()), &mut notices, has_all).await;
+        tids.iter().map(|tid| owning_requests(&notices, *tid)).collect()
     }
+
+    /// The notices of all wefts, as far as other shards than the `missing` ones have them.
+    pub(super) async fn all_notices(&self, missing: &[ShardId]) -> Notices {
+        let mut notices = self.own_notice();
+        self.read_notices(&self.well_shards_except(missing), &mut notices, |_| false).await;
+        notices
+    }
+
+    fn own_notice(&self) -> Notices {
+        Notices::from([(self.proxy.0, self.long_requests.lock_owners())])
+    }
+
+    fn well_shards_except(&self, excepted: &[ShardId]) -> Vec<ShardId> {
+        let shards = &self.engine.shards;
+        shards.upstreams.map().ids().filter(|id| !excepted.contains(id) && shards.is_well(*id)).collect()
+    }
+
+    /// Adds those at `shards` to `notices`, until these are enough.
+    async fn read_notices(&self, shards: &[ShardId], notices: &mut Notices, is_enough: impl Fn(&Notices) -> bool) {
+        let mut lists = FuturesUnordered::from_iter(shards.iter().map(|shard| self.engine.recovery.operator.client_list(*shard)));
+        let reading = async {
+            while !is_enough(notices)
+                && let Some(list) = lists.next().await
+            {
+                for (proxy, requests) in list.iter().flat_map(|list| list.lines()).filter_map(decode) {
+                    notices.entry(proxy).or_insert(requests);
+                }
+            }
+        };
+        // A shard that has just stalled must not hold up the answer.
+        let _ = timeout(LONG_TRANSACTION.duration() + READING_TIME, reading).await;
+    }
+}
+
+/// The requests in `notices` that own `tid`.
+pub(super) fn owning_requests(notices: &Notices, tid: TxnId) -> Vec<LongRequest> {
+    notices.get(&tid.proxy).into_iter().flatten().filter(|request| request.owns(tid)).cloned().collect()
 }
 
 /// Keeps a connection to `address` that has the latest `name`. It never returns.

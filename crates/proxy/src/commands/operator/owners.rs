@@ -1,16 +1,25 @@
 //! From a locked key to the clients whose requests hold it: the reply to WEFT TXN LOCKS, and the `clients` of WEFT TXN SHOW.
 //!
+//! Only a key's shard knows its locks. If that shard is silent or busy with a script, the [notices](super::notices) at the others still tell
+//! which long requests have the key. Such a request counts if it has a lock at another shard. It may own the key or only wait for it, so
+//! the reply names the missing shard. The reply is never empty then, because that would mean that the key is free.
+//!
 //! | a user sees | if it may |
 //! |---|---|
 //! | the client, and the names of its commands and scripts | run CLIENT LIST |
 //! | a key | read that key in every database |
 //! | the first line of a script | run SLOWLOG GET, which shows as much of a script |
 
+use std::cmp::Reverse;
+
 use bytes::Bytes;
-use weft_redis::resp::{ReplyWriter, error_reply};
+use futures::future::join_all;
+use weft_redis::resp::{ReplyWriter, ServerError, error_reply};
 use weft_routing::route::{self, Place};
+use weft_routing::slot_map::ShardId;
 use weft_txn::{ExecError, LockOwner};
 
+use super::notices::owning_requests;
 use super::sight::Sight;
 use super::{OperatorCommands, field, field_or_null, text};
 use crate::clients::call::{Call, first_line};
@@ -20,8 +29,12 @@ use crate::scripts::ScriptCache;
 /// A transaction that locks a key, and the requests on whose behalf it does.
 #[derive(Debug)]
 pub(crate) struct Owner {
-    transaction: LockOwner,
+    pub(super) transaction: LockOwner,
+    /// The database of its lock.
+    pub(super) db: u32,
     requests: Vec<LongRequest>,
+    /// The shard of the key that was asked for, if it has not answered. The transaction's lock is then that of another key.
+    missing_shard: Option<String>,
 }
 
 /// Writes what one user may see of other clients.
@@ -33,17 +46,83 @@ pub(crate) struct OwnerView<'a> {
 }
 
 impl OperatorCommands {
-    /// The owners of the locks on `key` in database `db`.
+    /// The owners of the locks on `key` in database `db`, or the likely ones if its shard does not tell.
     pub(super) async fn lock_owners(&self, key: &Bytes, db: u32) -> Result<Vec<Owner>, ExecError> {
+        let place = self.place_of(key, db)?;
+        let state = match self.owners_at(place, key).await {
+            Err(ExecError::Unreachable) => "does not answer",
+            Err(ExecError::Refused(error)) if ServerError::Busy.matches(&error) => "is busy with a script",
+            answer => return answer,
+        };
+        let map = self.engine.shards.upstreams.map();
+        let shard = &map.shard(place.shard).ok_or(ExecError::Unreachable)?.name;
+        let has_key = |request: &LongRequest| request.db == db && request.keys().any(|name| name == key);
+        let mut owners = self.owners_elsewhere(&[place.shard], has_key).await;
+        if owners.is_empty() {
+            return Err(ExecError::Rejected(error_reply::locks_unknown(shard, state)));
+        }
+        for owner in &mut owners {
+            owner.missing_shard = Some(shard.clone());
+        }
+        Ok(owners)
+    }
+
+    pub(super) fn place_of(&self, key: &Bytes, db: u32) -> Result<Place, ExecError> {
         let refusal = |text: &str| ExecError::Rejected(text.to_owned());
         if route::is_internal(key) {
             return Err(refusal(error_reply::INTERNAL_KEY));
         }
-        let place = Place::of(&self.engine.shards.upstreams.map(), db, key).ok_or_else(|| refusal(error_reply::CLUSTERDOWN_SLOT))?;
+        Place::of(&self.engine.shards.upstreams.map(), db, key).ok_or_else(|| refusal(error_reply::CLUSTERDOWN_SLOT))
+    }
+
+    /// The owners of the locks on `key`, as its shard tells them.
+    pub(super) async fn owners_at(&self, place: Place, key: &Bytes) -> Result<Vec<Owner>, ExecError> {
         let transactions = self.engine.recovery.operator.lock_owners(place, key).await?;
         let tids = Vec::from_iter(transactions.iter().map(|owner| owner.tid));
         let requests = self.requests_of(&tids, Some(place.shard)).await;
-        Ok(transactions.into_iter().zip(requests).map(|(transaction, requests)| Owner { transaction, requests }).collect())
+        let owner = |(transaction, requests)| Owner { transaction, db: place.db, requests, missing_shard: None };
+        Ok(transactions.into_iter().zip(requests).map(owner).collect())
+    }
+
+    /// The transactions of the wanted long requests of all wefts, each with one of its locks outside the `missing` shards.
+    pub(super) async fn owners_elsewhere(&self, missing: &[ShardId], is_wanted: impl Fn(&LongRequest) -> bool) -> Vec<Owner> {
+        let notices = self.all_notices(missing).await;
+        let mut wanted = Vec::new();
+        for (proxy, requests) in &notices {
+            wanted.extend(requests.iter().filter(|request| is_wanted(request)).map(|request| (*proxy, request)));
+        }
+        // One that has ended has seldom kept its locks, and then it is a recent one.
+        wanted.sort_by_key(|(_, request)| (request.ended_ms.map(Reverse), request.begun_ms));
+        wanted.truncate(REQUESTS_ASKED_MAX);
+        let locks = join_all(wanted.iter().map(|(proxy, request)| self.first_lock(*proxy, request, missing))).await;
+
+        let mut owners: Vec<Owner> = Vec::new();
+        for ((_, request), lock) in wanted.into_iter().zip(locks) {
+            // The requests of a group have one transaction.
+            if let Some(transaction) = lock
+                && owners.iter().all(|owner| owner.transaction.tid != transaction.tid)
+            {
+                let requests = owning_requests(&notices, transaction.tid);
+                owners.push(Owner { transaction, db: request.db, requests, missing_shard: None });
+            }
+        }
+        owners
+    }
+
+    /// The first lock that `request` of `proxy` has outside the `missing` shards.
+    async fn first_lock(&self, proxy: u64, request: &LongRequest, missing: &[ShardId]) -> Option<LockOwner> {
+        let mut skipped = missing.to_vec();
+        for key in request.keys() {
+            let Some(place) = self.place_of(&key, request.db).ok().filter(|place| !skipped.contains(&place.shard)) else { continue };
+            let Ok(owners) = self.engine.recovery.operator.lock_owners(place, &key).await else {
+                skipped.push(place.shard);
+                continue;
+            };
+            if let Some(owner) = owners.into_iter().find(|owner| owner.tid.proxy == proxy && request.owns(owner.tid)) {
+                return Some(owner);
+            }
+        }
+        None
     }
 }
 
@@ -51,8 +130,8 @@ impl OwnerView<'_> {
     /// Writes the reply to WEFT TXN LOCKS.
     pub(crate) fn locks(self, reply: &mut ReplyWriter<'_>, owners: &[Owner]) {
         reply.array(owners.len());
-        for Owner { transaction, requests } in owners {
-            reply.map(8);
+        for Owner { transaction, db, requests, missing_shard } in owners {
+            reply.map(8 + usize::from(missing_shard.is_some()));
             field(reply, "tid", &transaction.tid.to_string());
             field(reply, "proxy", &format!("{:x}", transaction.tid.proxy));
             field_or_null(reply, "host", transaction.host.as_deref().map(str::as_bytes));
@@ -60,10 +139,14 @@ impl OwnerView<'_> {
             text(reply, "lease-left-ms");
             reply.integer(transaction.lease_left_ms);
             field(reply, "mode", if transaction.lock.is_exclusive() { "exclusive" } else { "shared" });
-            text(reply, "on");
-            reply.bulk(&transaction.lock.key);
+            let key = &transaction.lock.key[..];
+            let is_visible = missing_shard.is_none() || self.sight.has_key(key, Some(*db));
+            field_or_null(reply, "on", is_visible.then_some(key));
             text(reply, "clients");
             self.clients(reply, requests);
+            if let Some(shard) = missing_shard {
+                field(reply, "missing-shard", shard);
+            }
         }
     }
 
@@ -129,3 +212,6 @@ fn number(reply: &mut ReplyWriter<'_>, name: &str, value: u64) {
     text(reply, name);
     reply.integer(value.try_into().unwrap_or(i64::MAX));
 }
+
+/// Each costs a shard a CLIENT LIST.
+const REQUESTS_ASKED_MAX: usize = 8;

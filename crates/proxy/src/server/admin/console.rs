@@ -260,8 +260,8 @@ async fn ask_for_locks(shared: Shared) -> Option<Vec<LockedKey>> {
     let db = shared.config.topology.default_database();
     let mut keys = Vec::from_iter(hot.into_iter().map(|key| (db, Bytes::from(key.name))));
     for request in shared.long_requests.running() {
-        for name in request.calls.into_iter().flat_map(|call| call.keys).filter(|name| name.is_exact) {
-            let key = (request.db, Bytes::from(name.text));
+        for name in request.keys() {
+            let key = (request.db, name);
             if keys.len() < LOCKS_ASKED && !keys.contains(&key) {
                 keys.push(key);
             }

@@ -37,8 +37,13 @@ impl Operator {
     /// The owners of the locks on `key` and its group, exclusive ones first.
     ///
     /// # Errors
-    /// The shard at `place` does not answer, or refuses.
+    /// The shard at `place` does not answer, or refuses. This does not wait for a shard that is known to be silent.
     pub async fn lock_owners(&self, place: Place, key: &Bytes) -> Result<Vec<LockOwner>, ExecError> {
+        let reading = async { Some(self.read_owners(place, key).await) };
+        self.inspector.unless_silent(place.shard, reading).await.unwrap_or(Err(ExecError::Unreachable))
+    }
+
+    async fn read_owners(&self, place: Place, key: &Bytes) -> Result<Vec<LockOwner>, ExecError> {
         let map = self.shards.upstreams.map();
         let at = part::participant(&map, place).ok_or(ExecError::Unreachable)?;
         let mut names = vec![key.clone()];
