@@ -55,6 +55,8 @@ incidents! {
     a_reshard_is_shown_from_its_start_to_its_end,
     a_stalled_transaction_counts_once_and_its_client_is_named,
     a_script_that_blocks_a_shard_does_not_hide_its_locks,
+    a_script_of_another_weft_is_named_at_the_shard_that_it_blocks,
+    the_lock_of_a_frozen_weft_is_shown_as_expired,
     a_starting_weft_says_what_it_waits_for,
     a_shard_without_its_replica_fits_a_phone,
 }

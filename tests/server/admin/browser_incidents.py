@@ -234,6 +234,7 @@ def a_stalled_transaction_counts_once_and_its_client_is_named():
 
     eventually("it is in doubt", is_in_doubt)
     tab.must_show("#status", "shard s1 does not answer", "frozen")
+    tab.must_show("#locks", "checkout", "waits for shard s1")
     for width in (1280, 390):
         tab.must_fit("stalled", width)
 
@@ -263,6 +264,28 @@ def a_script_that_blocks_a_shard_does_not_hide_its_locks():
     tab.must_show("#waiting", "GET d")
     tab.await_polls(2)
     assert "d" in tab.text("#locks tbody").splitlines(), tab.text("#locks-section")
+
+
+def a_script_of_another_weft_is_named_at_the_shard_that_it_blocks():
+    settle_for_ever()
+    tab.must_show("#status", "A script of the client billing may be blocking it")
+    tab.must_show("#locks", "billing", "-- settle", "at another weft", "may be blocking shard s0")
+    for width in (1280, 390):
+        tab.must_fit("blocked", width)
+
+
+def the_lock_of_a_frozen_weft_is_shown_as_expired():
+    near, far = shard(), shard()
+    owner, other = (Weft(static(near, far), "transactions: {lease_ms: 8000, lock_wait_timeout_ms: 200}") for _ in range(2))
+    tab.open(other.url)
+    owner.run(f"MSET {NEAR} 0 {FAR} 0")
+    far.run("CLIENT PAUSE 120000 WRITE")
+    owner.send("CLIENT SETNAME checkout", f"MSET {NEAR} 1 {FAR} 1")
+    eventually("the owner is named", lambda: "checkout" in other.run(f"WEFT TXN LOCKS {NEAR}"))
+    owner.process.send_signal(signal.SIGSTOP)
+    far.run("CLIENT UNPAUSE")
+    assert "LOCKWAIT" in other.run(f"GET {NEAR}")
+    tab.must_show("#locks", "checkout", "lease expired", "Its weft may have stopped")
 
 
 def a_starting_weft_says_what_it_waits_for():

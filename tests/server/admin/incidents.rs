@@ -150,6 +150,9 @@ fn the_other_shards_name_the_script_that_blocks_the_shard_of_a_key() {
         let unused = shards.key_on(busy, "unused:");
         let refusal = Reply::Error(format!("UNAVAILABLE the key's shard is busy with a script, {NO_OWNER} (failing: {shard})"));
         eventually(PATIENCE, "the shard is called busy", || operator.call(&["WEFT", "TXN", "LOCKS", &unused]) == refusal);
+        eventually(2 * PATIENCE, "the console names it, although no client waits for its keys", || {
+            other.overview("")["locks"]["keys"][0]["owners"][0]["clients"][0]["name"] == "billing"
+        });
     }
 }
 

@@ -20,6 +20,7 @@ use weft_shards::topology::Report;
 use super::OperatorCommands;
 use super::owners::Owner;
 use super::sight::Sight;
+use crate::clients::long_requests::LongRequest;
 use crate::clients::registry::ClientRegistry;
 use crate::clients::users::Users;
 use crate::commands::local::weft::Inquiry;
@@ -33,7 +34,7 @@ pub(crate) enum Question {
     Losses(oneshot::Sender<Losses>),
     /// The reply to a WEFT TXN, in RESP3.
     Transactions(Inquiry, Sight, oneshot::Sender<Bytes>),
-    /// Which of these keys, each with its database, are locked, and by whom.
+    /// Which of these keys, each with its database, are locked, and by whom. It adds a key of each script that may be blocking a shard.
     Locks(Vec<(u32, Bytes)>, oneshot::Sender<Vec<LockedKey>>),
 }
 
@@ -78,8 +79,7 @@ impl OperatorCommands {
                 let _ = answer.send(self.engine.recovery.operator.losses().await);
             }
             Question::Locks(keys, answer) => {
-                let locked = join_all(keys.into_iter().map(|(db, key)| self.locked_key(db, key))).await;
-                let _ = answer.send(locked.into_iter().flatten().collect());
+                let _ = answer.send(self.locked_keys(keys).await);
             }
             Question::Transactions(inquiry, sight, answer) => {
                 let mut out = Vec::new();
@@ -87,6 +87,35 @@ impl OperatorCommands {
                 let _ = answer.send(out.into());
             }
         }
+    }
+
+    async fn locked_keys(&self, keys: Vec<(u32, Bytes)>) -> Vec<LockedKey> {
+        let asked = join_all(keys.into_iter().map(|(db, key)| self.locked_key(db, key)));
+        let (asked, suspects) = tokio::join!(asked, timeout(LOCKS_TIME_MAX, self.scripts_at_silent_shards()));
+        let mut locked = Vec::from_iter(asked.into_iter().flatten());
+        for suspect in suspects.unwrap_or_default() {
+            let is_listed = locked.iter().flat_map(|key| &key.owners).any(|owner| owner.transaction.tid == suspect.transaction.tid);
+            if !is_listed {
+                locked.push(LockedKey { db: suspect.db, key: suspect.transaction.lock.key.clone(), owners: vec![suspect] });
+            }
+        }
+        locked
+    }
+
+    /// The cross-shard scripts of all wefts that run with a key of a silent or busy shard.
+    ///
+    /// The requests that such a script delays mostly have other keys, so asking for their locks would not find it.
+    async fn scripts_at_silent_shards(&self) -> Vec<Owner> {
+        let map = self.engine.shards.upstreams.map();
+        let silent = Vec::from_iter(self.engine.shards.topology.silent().iter().filter_map(|address| map.find(address)));
+        if silent.is_empty() {
+            return Vec::new();
+        }
+        let is_suspect = |request: &LongRequest| {
+            let is_there = request.shards.iter().filter_map(|name| map.shard_named(name)).any(|shard| silent.contains(&shard));
+            is_there && request.ended_ms.is_none() && request.calls.iter().any(|call| call.script.is_some())
+        };
+        self.owners_elsewhere(&silent, is_suspect).await
     }
 
     /// `None` if `key` is free, or its shard does not tell soon.

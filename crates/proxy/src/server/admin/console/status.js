@@ -3,6 +3,7 @@
 import { byId, showList, write } from './dom.js';
 import { state } from './state.js';
 import { count, plain } from './text.js';
+import { describeSuspect } from './waits.js';
 
 /** @import { Problem, Sample } from './types.js' */
 /** @import { freshness } from './state.js' */
@@ -10,6 +11,9 @@ import { count, plain } from './text.js';
 /** @typedef {{ level: keyof typeof SIGNS, headline: string, lines?: string[][], setup?: string[][] }} Verdict */
 
 const SIGNS = { good: '✓', warn: '!', bad: '✕', waiting: '…' };
+
+/** The problems that a long script causes at its shard. */
+const SILENCES = ['unreachable', 'unhealthy', 'busy_script'];
 
 const FAILURES = /** @type {const} */ ({
   login: { level: 'waiting', headline: 'Log in to see the status' },
@@ -58,11 +62,17 @@ function verdict(judged) {
  * @param {Sample} sample
  * @returns {Verdict}
  */
-function ofProblems({ problems, shards }) {
+function ofProblems(sample) {
+  const { problems, shards } = sample;
   const urgent = problems.filter(problem => !mayStay(problem));
   const setup = problems.filter(mayStay).map(describe);
   if (!urgent.length) return { level: 'good', headline: `All is well: ${count(shards.length, 'shard answers', 'shards answer')}`, setup };
-  return { level: urgent[0].severity === 'fatal' ? 'bad' : 'warn', headline: urgent[0].summary, lines: urgent.map(describe), setup };
+  const lines = urgent.map(problem => {
+    const [line, explanation] = describe(problem);
+    const suspect = SILENCES.includes(problem.name) ? describeSuspect(sample, problem.servers) : '';
+    return [suspect ? `${line}. ${suspect}` : line, explanation];
+  });
+  return { level: urgent[0].severity === 'fatal' ? 'bad' : 'warn', headline: urgent[0].summary, lines, setup };
 }
 
 /** @param {Problem} problem A setup may be meant to stay as it is. A paused reshard raises no alert either, but has to be ended. */

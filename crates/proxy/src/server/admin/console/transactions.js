@@ -35,6 +35,7 @@ export function showTransactions(sample) {
   const inDoubt = Math.max(listed.filter(transaction => transaction['lease-left-ms'] <= 0).length, sample.metrics.weft_txn_in_doubt);
   const oldest = sample.metrics.weft_txn_in_doubt_oldest_seconds;
   const sentences = [`${count(inDoubt, 'transaction')} in doubt, ${number(Math.max(0, listed.length - inDoubt))} under way for more than a second.`];
+  if (sample.locks?.keys.length) sentences.push('Those that have locks but are not prepared yet, such as running scripts, are not counted.');
   if (oldest) sentences.push(`The oldest in doubt began ${duration(oldest * 1000)} ago.`);
   if (looked && listed.length) sentences.push(`The list is from ${ago(looked.looked_ms_ago)}.`);
   if (!looked?.list.complete) sentences.push('The list is incomplete: a shard did not answer, or there are more than 100.');

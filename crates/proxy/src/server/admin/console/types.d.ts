@@ -94,6 +94,7 @@ export interface LockOwner {
   proxy: string;
   host: string | null;
   'age-ms': number;
+  'lease-left-ms': number;
   mode: string;
   clients: LongRequest[] | null;
 }
