@@ -178,6 +178,8 @@ def a_slow_script_stays_listed_with_its_caller():
     tab.must_show(f'#scripts [data-key="{digest}"]', "-- <b>totals</b>", digest, "nightly")
     for width in (1280, 390):
         tab.must_fit("scripts", width)
+    weft.run(f"EVAL {json.dumps(script)} 0")
+    tab.must_show("#outliers", "SLOWLOG has a request of")
 
 
 def commands_shares_and_odd_keys_are_shown_as_they_are():
@@ -225,6 +227,7 @@ def a_stalled_transaction_counts_once_and_its_client_is_named():
     eventually("the key is locked", lambda: "tid" in other.run(f"WEFT TXN LOCKS {NEAR}"))
     other.send("CLIENT SETNAME shop", *[f"GET {NEAR}"] * 20)
     tab.must_show("#waiting", "shop", f"GET {NEAR}")
+    tab.must_show("#outliers", "A request has waited for")
     tab.must_show("#locks", "checkout", f"MSET {NEAR} {FAR}", "at another weft")
 
     def is_in_doubt():

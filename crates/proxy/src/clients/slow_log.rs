@@ -181,6 +181,12 @@ impl SlowLog {
         self.lock().scripts.get(script).cloned()
     }
 
+    /// The longest time among the entries of the last `period`.
+    pub(crate) fn slowest_within(&self, period: Duration) -> Option<Duration> {
+        let since = UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(period);
+        self.lock().entries.iter().take_while(|entry| entry.time >= since).map(|entry| entry.took).max()
+    }
+
     /// Writes the reply to SLOWLOG GET with the `count` newest entries.
     pub(crate) fn write(&self, reply: &mut ReplyWriter<'_>, count: usize) {
         let log = self.lock();

@@ -167,6 +167,7 @@ impl Console {
             "metrics": counters.chain(gauges).collect::<Map<_, _>>(),
             "latencies": calls["latencies"],
             "cross_shard_calls": calls["cross_shard_calls"],
+            "slowest_ms": shared.slow_log.slowest_within(SLOWEST_PERIOD).map(millis),
             "earlier": history.calls.front(),
             "shards": shards,
             "migration": migration(shared),
@@ -410,6 +411,7 @@ const AGE_MIN: Duration = Duration::from_secs(1);
 /// The calls are recorded so often, and so many records make half a minute.
 const CALLS_INTERVAL_S: u64 = 5;
 const CALLS_KEPT: usize = 7;
+const SLOWEST_PERIOD: Duration = Duration::from_secs(30);
 
 /// Longer than a shard may take, so that the others' reports come.
 const REPORTS_TIME_MAX: Duration = Duration::from_millis(1500);

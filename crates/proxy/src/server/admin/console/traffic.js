@@ -11,6 +11,8 @@ const POINTS_MIN = 30;
 /** weft times one call in so many. */
 const ONE_IN = 32;
 const COMMANDS_MAX = 10;
+/** A request that takes so long is worth a mention beside the latency. */
+const OUTLIER_MS = 100;
 
 /**
  * @param {readonly Sample[]} samples
@@ -37,6 +39,7 @@ export function showRates(samples, isStale) {
   showLatest('Of these, across shards', history(crossShardShare), percent);
   showTile('Latency, p99', isStale ? '–' : within(.99, durations(earlier(sample), sample)), '', history(p99Bucket));
   showLatest('Clients', samples.map(one => one.metrics.weft_client_connections), number);
+  showOutliers(sample);
   showErrors(recent(samples), sample);
 }
 
@@ -81,6 +84,18 @@ function estimateCalls(sampled, crossings) {
 function p99Bucket(from, to) {
   const latency = durations(from, to);
   return latency.count ? 1 + latency.buckets.filter(([, done]) => done < latency.count * .99).length : 0;
+}
+
+/** @param {Sample} sample The latency may miss slow requests: it is sampled, and has only those that are answered. */
+function showOutliers(sample) {
+  const slowest = sample.slowest_ms ?? 0;
+  const oldest = sample.waiting?.at(0)?.['time-ms'] ?? 0;
+  const sentences = [];
+  if (oldest >= OUTLIER_MS) sentences.push(`A request has waited for ${duration(oldest)} so far.`);
+  if (slowest >= OUTLIER_MS) sentences.push(`SLOWLOG has a request of ${duration(slowest)} from the last half minute.`);
+  byId('outliers').hidden = !sentences.length;
+  const samples = count(durations(earlier(sample), sample).count / ONE_IN, 'sample');
+  write('outliers', `${sentences.join(' ')} The p99 is from ${samples} of answered requests.`);
 }
 
 /**

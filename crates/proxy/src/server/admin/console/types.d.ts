@@ -25,6 +25,7 @@ export interface Sample extends Calls {
   needs_login: boolean;
   metrics: Record<string, number>;
   earlier: Calls | null;
+  slowest_ms: number | null;
   shards: Shard[];
   migration: { lines: string[] } | null;
   reshard: Reshard | null;
