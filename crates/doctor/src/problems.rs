@@ -163,7 +163,7 @@ problems! {
         "see WEFT TXN LIST PREPARED; bring back an unreachable shard, or run WEFT TXN RESOLVE";
     ERRORS = "errors", "proxy", Warning, Incident,
         "Valid requests fail",
-        "clients have got these errors within the last minute",
+        "the cause of these errors may have ended since",
         "look the error up in docs/operate/troubleshooting.md";
     MEMORY_LOW = "memory_low", "memory", Warning, Incident,
         "A shard is nearly out of memory",

@@ -240,6 +240,8 @@ def a_stalled_transaction_counts_once_and_its_client_is_named():
     tab.must_show("#locks", "checkout", "waits for shard s1")
     for width in (1280, 390):
         tab.must_fit("stalled", width)
+    far.process.send_signal(signal.SIGCONT)
+    tab.must_show("#status", "until a few seconds ago: shard s1")
 
 
 def settle_for_ever():

@@ -66,7 +66,7 @@ impl Status {
         sorted
     }
 
-    /// The findings of [`of_shards`], and those that have ended only a moment ago.
+    /// The findings of [`of_shards`], and those that have ended only a moment ago. The text of these says so.
     ///
     /// A shard that holds writes back looks well whenever weft has replaced a stuck connection, until the new one has been silent for
     /// half a lease. An alert would begin again after each such gap.
@@ -81,8 +81,15 @@ impl Status {
             })
         };
         sightings.retain(|(old, seen)| seen.elapsed() < gap_max && !is_present(old));
-        sightings.extend(present.into_iter().map(|finding| (finding, Instant::now())));
-        sightings.iter().map(|(finding, _)| finding.clone()).collect()
+        let mut findings = Vec::from_iter(sightings.iter().map(|(old, _)| old.clone()));
+        for old in &mut findings {
+            if present.iter().all(|new| new.servers != old.servers) {
+                old.problem = format!("until a few seconds ago: {}", old.problem);
+            }
+        }
+        sightings.extend(present.iter().map(|finding| (finding.clone(), Instant::now())));
+        findings.extend(present);
+        findings
     }
 
     fn history(&self) -> MutexGuard<'_, History> {
@@ -202,7 +209,7 @@ impl History {
         let increase = |counter: Counter| snapshot[counter].saturating_sub(self.baseline.as_ref().map_or(0, |before| before[counter]));
         let codes = Vec::from_iter(SERVER_ERRORS.into_iter().filter(|counter| increase(*counter) > 0).filter_map(Counter::error_code));
         if !codes.is_empty() {
-            findings.push(problems::ERRORS.found(format!("clients get {}", codes.join(", "))));
+            findings.push(problems::ERRORS.found(format!("within the last minute, clients have got {}", codes.join(", "))));
         }
         let locked = increase(Counter::LockedForOrder);
         let percent = 100 * locked / increase(Counter::Commands).max(locked).max(1);
