@@ -12,8 +12,6 @@ from targets import drive, emptied, output_of, start
 from servers import process, until  # isort: skip
 
 JUDGED_MIN = 0.95
-# A driver asks this before each job, to see that the workers wait. It is no request of an application.
-DRIVERS_POLL = b'] "info" "clients"\n'
 LAST_WORD = "the recording ends"
 
 
@@ -24,7 +22,6 @@ def check(
     log = emptied(folder) / "monitor.log"
     if problem := record(options, driver, more, log):
         return problem, "FAILED on one server"
-    log.write_bytes(b"".join(line for line in log.read_bytes().splitlines(keepends=True) if not line.endswith(DRIVERS_POLL)))
     command = [options.weft, "replay", "--from", log, "--server", options.server, "--json", "--values"]
     command += [f"--affinity={rule}" for rule in affinity] if "static" in options.targets else ["--cluster"]
     command += ["--evicting"] if "allkeys-lru" in more else []

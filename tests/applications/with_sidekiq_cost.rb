@@ -39,26 +39,28 @@ def committed?(shard)
   shard.keys("__weft:*t:*").any? { |record| shard.getrange(record, 0, 1) == "2c" }
 end
 
-def work(count, reports, waiting)
+# Behind a `weft`, a job costs more if its thread was blocked, so each job waits for that. On a plain server it costs the same.
+def work(count, reports, weft)
   count.times do |number|
-    await("the threads wait") { waiting.info("clients")["blocked_clients"].to_i == THREADS }
+    await("the threads wait") { weft.info("clients")["blocked_clients"].to_i == THREADS } if weft
     Sidekiq::Client.push("class" => Job, "queue" => QUEUES[number % QUEUES.size], "args" => [number])
     raise "job #{number} does not run once" unless reports.gets == "#{number}\n"
   end
 end
 
 def drive(ports)
-  shards = File.read("shards").split.map { |port| connect(port.to_i) }
+  shard_ports = File.read("shards").split.map(&:to_i)
+  shards = shard_ports.map { |port| connect(port) }
   reports, pipe = IO.pipe
   options = ["--require", File.expand_path(__FILE__), "--concurrency", THREADS.to_s, *QUEUES.flat_map { |queue| ["--queue", queue] }]
   worker = spawn({ "REDIS_URL" => "redis://127.0.0.1:#{ports[0]}" }, "sidekiq", *options, PIPE => pipe)
   pipe.close
   Sidekiq.redis = { url: "redis://127.0.0.1:#{ports[1]}" }
-  waiting = connect(ports[0])
+  weft = connect(ports[0]) unless shard_ports.include?(ports[0])
   # The first jobs open connections.
-  work(QUEUES.size, reports, waiting)
+  work(QUEUES.size, reports, weft)
   shards.each { |shard| shard.config(:resetstat) }
-  work(JOBS, reports, waiting)
+  work(JOBS, reports, weft)
   # Its heartbeats are transactions too, and so would be its farewell.
   Process.kill("KILL", worker)
   await("weft has deleted the records") { shards.none? { |shard| committed?(shard) } }
