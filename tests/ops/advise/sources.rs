@@ -56,20 +56,34 @@ fn it_asks_the_server_for_the_keys_of_newer_commands() {
     assert_eq!(report["verdict"]["busiest"]["name"], "events");
 }
 
-#[test]
-fn it_samples_each_database_with_a_few_reads() {
-    let server = Server::start(Flavor::main(), &[]);
+/// The report for a server with so many keys in the databases 0 and 5, whose user has lost the `rights`.
+fn sampled(server: &Server, counts: [&str; 2], rights: &str) -> Value {
     let mut client = server.client();
-    let fill = "for n = 1, 15000 do redis.call('SET', 'a:' .. n, 1) end redis.call('SELECT', 5) \
-                for n = 1, 5000 do redis.call('SET', 'b:' .. n, 1) end return 1";
-    client.must_int(&["EVAL", fill, "0"], 1);
-    client.must_ok("ACL SETUSER default -@write");
+    let fill = "for n = 1, ARGV[1] do redis.call('SET', 'a:' .. n, 1) end redis.call('SELECT', 5) \
+                for n = 1, ARGV[2] do redis.call('SET', 'b:' .. n, 1) end return 1";
+    client.must_int(&["EVAL", fill, "0", counts[0], counts[1]], 1);
+    client.must_ok(&["ACL", "SETUSER", "default", rights]);
     let report = heard(server.address(), &mut client, "GET a; GET b");
     assert_eq!(report["requests"], 2);
     assert!(!report["notes"].to_string().contains("SCAN failed"), "{report}");
-    // The names need 8 pages. The sizes take up to all 80, as the time allows.
-    assert!((8..=82).contains(&server.calls("scan")));
-    assert!(!client.call("INFO errorstats").text().unwrap().contains("NOPERM"));
+    report
+}
+
+#[test]
+fn it_samples_the_names_of_each_database_with_a_few_reads() {
+    let server = Server::start(Flavor::main(), &[]);
+    // Further pages are read only for their sizes.
+    must_note(&sampled(&server, ["15000", "5000"], "-memory"), "MEMORY USAGE failed");
+    assert_eq!(server.calls("scan"), 8);
+}
+
+#[test]
+fn it_takes_the_sizes_from_the_same_pages_and_only_reads() {
+    let server = Server::start(Flavor::main(), &[]);
+    // The sample of names needs all of so few keys, so the time limit of the sizes has no effect.
+    assert_eq!(sampled(&server, ["1400", "400"], "-@write")["memory"]["sampled_keys"], 1800);
+    assert_eq!((server.calls("scan"), server.calls("memory|usage")), (8, 1800));
+    assert!(!server.client().call("INFO errorstats").text().unwrap().contains("NOPERM"));
 }
 
 #[test]
