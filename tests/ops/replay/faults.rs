@@ -37,6 +37,14 @@ fn it_finds_a_changed_reply_and_a_changed_message() {
 }
 
 #[test]
+fn a_doubled_message_is_one_difference() {
+    let (_server, relay, against) = relayed();
+    relay.set(Way::Requests, encode("PUBLISH news 1"), Fault::Append(b"CLIENT REPLY SKIP\r\nPUBLISH news 1\r\n"));
+    let report = Recorded::of(&format!("@s SUBSCRIBE news; {}", repeated(5, "PUBLISH news #"))).report(&against, 2);
+    assert_eq!((found(&report), &report["messages"]), (json!([["message", "", "news", "extra", 1]]), &counts(5, 1, 0)));
+}
+
+#[test]
 fn it_finds_a_dropped_write_a_dropped_expiry_and_a_stray_key() {
     let (_server, relay, against) = relayed();
     relay.set(Way::Requests, encode("SET user:7 1"), Fault::Append(b"CLIENT REPLY SKIP\r\nDEL user:7\r\n"));

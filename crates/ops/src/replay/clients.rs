@@ -1,5 +1,6 @@
 //! The recorded clients, each with a connection to both sides, and the messages that they receive.
 
+use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::rc::Rc;
 
@@ -80,30 +81,16 @@ impl Clients {
             let Some(line) = client.subscription else { continue };
             let expected = received(&mut client.links[REFERENCE], 0).await?;
             let found = received(&mut client.links[TARGET], expected.len()).await?;
-            let mut found = by_channel(found);
-            for (channel, messages) in by_channel(expected) {
-                let mut others = found.remove(&channel).unwrap_or_default().into_iter().peekable();
-                for (index, message) in messages.iter().enumerate() {
-                    // With fewer left than are expected, one that does not fit is taken for a later one.
-                    let is_short = others.len() < messages.len() - index;
-                    let other = others.next_if(|other| !is_short || allowance.is_same(message, other, &[]));
-                    let outcome = match &other {
-                        Some(other) if allowance.is_same(message, other, &[]) => Outcome::Equal,
-                        Some(_) => doubt.map_or(Outcome::Different(Problem::Value), Outcome::Unjudged),
-                        None => doubt.map_or(Outcome::Different(Problem::Missing), Outcome::Unjudged),
+            for ((_, channel), messages) in by_channel([expected, found]) {
+                for pair in paired(&messages[REFERENCE], &messages[TARGET], allowance) {
+                    let problem = match pair {
+                        [Some(message), Some(other)] if allowance.is_same(message, other, &[]) => None,
+                        [Some(_), Some(_)] => Some(Problem::Value),
+                        [Some(_), None] => Some(Problem::Missing),
+                        [None, _] => Some(Problem::Extra),
                     };
-                    tally.message(line, &channel.1, outcome, [Some(message), other.as_ref()]);
-                }
-                found.insert(channel, others.collect());
-            }
-            for (channel, extras) in found {
-                for extra in extras {
-                    tally.message(
-                        line,
-                        &channel.1,
-                        doubt.map_or(Outcome::Different(Problem::Extra), Outcome::Unjudged),
-                        [None, Some(&extra)],
-                    );
+                    let outcome = problem.map_or(Outcome::Equal, |problem| doubt.map_or(Outcome::Different(problem), Outcome::Unjudged));
+                    tally.message(line, &channel, outcome, pair);
                 }
             }
         }
@@ -121,15 +108,31 @@ async fn received(link: &mut Link, count: usize) -> Result<Vec<Value>> {
     Ok(link.messages(count).await)
 }
 
-/// `messages` by their subscription and their channel. Only within these do they have one order.
-fn by_channel(messages: Vec<Value>) -> HashMap<(Bytes, Bytes), Vec<Value>> {
-    let mut channels = HashMap::<_, Vec<Value>>::new();
-    for message in messages {
-        let items = message.items().unwrap_or_default();
-        let before_payload = |distance: usize| items.iter().rev().nth(distance).and_then(Value::text).cloned().unwrap_or_default();
-        channels.entry((before_payload(2), before_payload(1))).or_default().push(message);
+/// The `messages` of both sides by their subscription and their channel. Only within these do they have one order.
+fn by_channel(messages: [Vec<Value>; 2]) -> HashMap<(Bytes, Bytes), [Vec<Value>; 2]> {
+    let mut channels = HashMap::<_, [Vec<Value>; 2]>::new();
+    for (side, messages) in messages.into_iter().enumerate() {
+        for message in messages {
+            let items = message.items().unwrap_or_default();
+            let before_payload = |distance: usize| items.iter().rev().nth(distance).and_then(Value::text).cloned().unwrap_or_default();
+            channels.entry((before_payload(2), before_payload(1))).or_default()[side].push(message);
+        }
     }
     channels
+}
+
+/// Pairs the messages of one channel. Where two differ, the side with more left skips one, so a lost or doubled message shifts no others.
+fn paired<'a>(mut expected: &'a [Value], mut found: &'a [Value], allowance: Allowance) -> Vec<[Option<&'a Value>; 2]> {
+    let mut pairs = Vec::new();
+    while !expected.is_empty() || !found.is_empty() {
+        let is_same = expected.first().zip(found.first()).is_some_and(|(message, other)| allowance.is_same(message, other, &[]));
+        pairs.push(match expected.len().cmp(&found.len()) {
+            Ordering::Greater if !is_same => [expected.split_off_first(), None],
+            Ordering::Less if !is_same => [None, found.split_off_first()],
+            _ => [expected.split_off_first(), found.split_off_first()],
+        });
+    }
+    pairs
 }
 
 /// Each takes three file descriptors, if weft runs in this process.
