@@ -57,6 +57,12 @@ impl Recorded {
     fn report(&self, args: &str, code: i32) -> Value {
         serde_json::from_str(&self.end(self.begin(&format!("--from monitor.log --json --values {args}")), code)[0]).unwrap()
     }
+
+    /// For a replay whose verdict depends on its speed.
+    fn report_of_any_verdict(&self, args: &str) -> Value {
+        let output = self.begin(&format!("--from monitor.log --json --values {args}")).wait_with_output().unwrap();
+        serde_json::from_slice(&output.stdout).unwrap()
+    }
 }
 
 fn counts(equal: u64, different: u64, unjudged: u64) -> Value {
@@ -144,8 +150,7 @@ fn a_script_that_draws_the_name_of_its_key_raises_no_alarm() {
 fn keys_that_expire_during_the_replay_raise_no_alarm() {
     let uses = repeated(15, "@a INCR k; @b HSET h f# 1; @a MGET k l");
     let recorded = Recorded::of(&(repeated(1000, "PING") + &repeated(30, &format!("SET k 1 PX 3; SET l 1 PX 6; PEXPIRE h 2; {uses}"))));
-    let [printed, _] = recorded.begin("--from monitor.log --json --values").wait_with_output().map(|it| [it.stdout, it.stderr]).unwrap();
-    let report: Value = serde_json::from_slice(&printed).unwrap();
+    let report = recorded.report_of_any_verdict("");
     assert_eq!(report["differences"], json!([]));
     assert!(reasons(&report).iter().all(|reason| *reason == "expiry"), "{report:#}");
 }

@@ -38,6 +38,7 @@ use weft_settings::config::{Config, TopologyConfig};
 use weft_settings::node_addr::NodeAddr;
 use weft_shards::transport::dns;
 
+use self::compare::Outcome;
 pub use self::link::Endpoint;
 use self::link::Link;
 use self::measure::{Measured, Usage};
@@ -47,7 +48,7 @@ use self::report::Findings;
 pub use self::report::{Report, Verdict};
 use self::scripts::{Scripts, libraries};
 use self::sides::{DUMPS_MAX, REFERENCE, Sides, TARGET};
-use self::step::{Call, Key};
+use self::step::{Call, Doubt, Key};
 use self::tally::{Difference, Subject};
 use crate::backup::Serve;
 use crate::backup::file::Record;
@@ -320,10 +321,14 @@ impl Replay {
                     keys.retain(|_| counts.next() != Some(Value::Integer(1)));
                 }
                 for keys in keys.chunks(DUMPS_MAX) {
-                    // A key that has expired on both sides since it was listed proves nothing.
-                    for compared in sides.compare(keys).await?.iter().filter(|key| key.states.iter().any(|state| state.dump != Value::Null))
-                    {
-                        self.findings.tally.key(compared, None);
+                    for mut compared in sides.compare(keys).await? {
+                        if compared.outcome == Outcome::Equal && sides.was_given_expiry(&compared.key) {
+                            compared.outcome = Outcome::Unjudged(Doubt::Expiry);
+                        }
+                        // A key that has expired on both sides since it was listed proves nothing.
+                        if compared.states.iter().any(|state| state.dump != Value::Null) {
+                            self.findings.tally.key(&compared, None);
+                        }
                     }
                 }
             }

@@ -56,6 +56,19 @@ fn it_finds_a_dropped_write_a_dropped_expiry_and_a_stray_key() {
 }
 
 #[test]
+fn a_lost_expiry_that_was_nearly_due_is_not_counted_as_equal() {
+    let (_server, relay, against) = relayed();
+    // With a clock so far off, four seconds are as doubtful as some milliseconds usually are.
+    relay.mangle(|bytes| match bytes.strip_prefix(b"*2\r\n$10\r\n") {
+        Some([_, rest @ ..]) => [b"*2\r\n$10\r\n9", rest].concat(),
+        _ => bytes.to_vec(),
+    });
+    relay.set(Way::Requests, encode("SET k 1 PX 4000"), Fault::Append(b"CLIENT REPLY SKIP\r\nPERSIST k\r\n"));
+    let report = Recorded::of("SET k 1 PX 4000; GET k").report_of_any_verdict(&against);
+    assert_eq!((&report["requests"]["equal"], &report["keys"]["equal"]), (&json!(1), &json!(0)), "{report:#}");
+}
+
+#[test]
 fn it_finds_what_twemproxy_lacks_and_spares_the_keys_behind_it() {
     let servers = [(); 2].map(|()| Server::start(Flavor::main(), &[]));
     let ((port, _held), (stats, _also_held)) = (reserved_port(), reserved_port());

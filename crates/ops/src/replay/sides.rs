@@ -1,6 +1,6 @@
 //! The replay's own connections to the reference and to the target. They load, compare, copy and delete keys.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -21,6 +21,8 @@ pub(super) struct Sides {
     pub(super) allowance: Allowance,
     /// The keys that may differ from now on without a fault.
     marks: HashMap<Key, Mark>,
+    /// The keys that got their expiry at the target from the replay's own copy. The target may have lost the original one.
+    given_expiry: HashSet<Key>,
     /// How the names begin that a script may have written on one side only, unseen.
     pub(super) parted_stems: BTreeSet<Bytes>,
 }
@@ -58,7 +60,14 @@ pub(super) struct Listing {
 impl Sides {
     pub(super) fn new(endpoints: [Rc<Endpoint>; 2]) -> Self {
         let allowance = Allowance { start_ms: unix_ms(), lag_ms: 0, has_hashes: false };
-        Self { links: endpoints.each_ref().map(Link::new), endpoints, allowance, marks: HashMap::new(), parted_stems: BTreeSet::new() }
+        Self {
+            links: endpoints.each_ref().map(Link::new),
+            endpoints,
+            allowance,
+            marks: HashMap::new(),
+            given_expiry: HashSet::new(),
+            parted_stems: BTreeSet::new(),
+        }
     }
 
     /// Allows for a target whose clock is not that of this machine.
@@ -137,11 +146,19 @@ impl Sides {
         // The copy expires earlier than its original, by at most the time that it took to read that.
         self.allowance.lag_ms = self.allowance.lag_ms.max(compared.read_duration.as_millis() as u64 + 1);
         let (db, key) = compared.key.clone();
+        if expiry > 0 && compared.states[TARGET].ttl == Value::Integer(NO_EXPIRY) && self.given_expiry.len() < MARKS_MAX {
+            self.given_expiry.insert((db, Bytes::copy_from_slice(&key)));
+        }
         let entry = Entry { expiry, dump: dump.text().cloned().unwrap_or_default(), ..Entry::absent(key) };
         if write(&mut self.links[TARGET], &[(db, entry)]).await?.is_some() {
             self.mark(&compared.key, Mark::Stale);
         }
         Ok(())
+    }
+
+    /// Whether the target has had `key` without an expiry, until [`Self::align`] gave it one.
+    pub(super) fn was_given_expiry(&self, key: &Key) -> bool {
+        self.given_expiry.contains(key)
     }
 
     /// Writes `entries` to both sides.
@@ -229,6 +246,9 @@ async fn write(link: &mut Link, entries: &[(u32, Entry)]) -> Result<Option<(Stri
 pub(super) const REFERENCE: usize = 0;
 /// What is under test.
 pub(super) const TARGET: usize = 1;
+
+/// The reply to PTTL for a key without one.
+const NO_EXPIRY: i64 = -1;
 
 /// How many values are in memory at once.
 pub(super) const DUMPS_MAX: usize = 64;
