@@ -161,10 +161,7 @@ fn a_refusal_is_a_difference_with_its_line_and_its_remedy_and_without_values() {
     let page = recorded.printed("", 2);
     assert!(page.starts_with("VERDICT: there are differences\n  3 requests: 1 equal, 2 different, 0 not judged"), "{page}");
     let page = page.split_whitespace().collect::<Vec<_>>().join(" ");
-    assert!(
-        page.contains("SET __weft:{id}: the target answers with an error (ERR). 2 requests; the first at line 2 remedy: Rename"),
-        "{page}"
-    );
+    assert!(page.contains("SET *:{id}: the target answers with an error (ERR). 2 requests; the first at line 2 remedy: Rename"), "{page}");
     assert!(!page.contains("secret") && !page.contains(":17"), "{page}");
     assert!(recorded.printed("--values", 2).contains(r#""SET" "__weft:17" "secret""#));
 }

@@ -37,6 +37,20 @@ fn it_finds_a_changed_reply_and_a_changed_message() {
 }
 
 #[test]
+fn names_in_keys_and_channels_are_shown_only_on_request() {
+    let (_server, relay, against) = relayed();
+    relay.mangle(|bytes| String::from_utf8(bytes.to_vec()).map_or(bytes.to_vec(), |text| text.replace("\nhello\r", "\nhallo\r").into()));
+    let recorded =
+        Recorded::of("SET user:edsger:7 hello; GET user:edsger:7; SET grace:cart 1; @s SUBSCRIBE barbara; PUBLISH barbara hello");
+    let shown = |args: &str| {
+        relay.set(Way::Requests, encode("SET grace:cart 1"), Fault::Append(b"CLIENT REPLY SKIP\r\nDEL grace:cart\r\n"));
+        let printed = recorded.printed(&format!("{against} {args}"), 2);
+        ["edsger", "grace", "barbara"].map(|name| printed.contains(name))
+    };
+    assert_eq!([shown(""), shown("--json"), shown("--values")], [[false; 3], [false; 3], [true; 3]]);
+}
+
+#[test]
 fn a_doubled_message_is_one_difference() {
     let (_server, relay, against) = relayed();
     relay.set(Way::Requests, encode("PUBLISH news 1"), Fault::Append(b"CLIENT REPLY SKIP\r\nPUBLISH news 1\r\n"));

@@ -150,7 +150,7 @@ impl Report {
             writeln!(f, "  --json lists all {} groups.", self.differences.len())?;
         }
         if self.differences.iter().all(|difference| difference.values.is_none()) {
-            writeln!(f, "  --values shows the first request and both replies of each group.")?;
+            writeln!(f, "  --values shows the words of the keys, and the first request and both replies of each group.")?;
         }
         Ok(())
     }

@@ -156,6 +156,11 @@ impl Tally {
                 None => joined.push(difference),
             }
         }
+        if !self.shows_values {
+            for difference in joined.iter_mut().filter(|difference| difference.group.shape != OTHER_SHAPES) {
+                difference.group.shape = masked(&difference.group.shape);
+            }
+        }
         joined
     }
 
@@ -237,6 +242,12 @@ fn remedy(call: &Call, problem: Problem, error: Option<&Bytes>) -> Option<String
 
 fn name_for_shape(key: &Key) -> &[u8] {
     &key.1[..key.1.len().min(SHOWN_BYTES_MAX)]
+}
+
+/// `shape` with `*` for each of its words. No rule can tell a word of the program, such as `cart`, from the name of a user.
+fn masked(shape: &str) -> String {
+    let fields = shape.split(':').map(|field| if matches!(field, "" | "{id}") { field } else { "*" });
+    Vec::from_iter(fields).join(":")
 }
 
 /// `value` in printable ASCII.
