@@ -1,5 +1,6 @@
 //! The arguments of `weft advise`, and its input.
 
+use std::fmt::Display;
 use std::fs::File;
 use std::io::{Read, Write as _};
 use std::path::PathBuf;
@@ -7,7 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use clap::{Args, value_parser};
-use weft_advise::{Log, Report};
+use serde::Serialize;
+use weft_advise::{IdleReport, Log, ReportError};
 use weft_routing::slot_map::Mode;
 use weft_settings::config::{Options, Sidecar, UPSTREAM_VARIABLE, UpstreamConfig, variables};
 use weft_settings::node_addr::NodeAddr;
@@ -50,14 +52,14 @@ impl AdviseArgs {
             }
             None => self.listen()?,
         };
-        print(&if self.json { serde_json::to_string_pretty(&report)? + "\n" } else { report.to_string() })
+        print(&report)
     }
 
-    fn read(&self, input: impl Read) -> Result<Report> {
+    fn read(&self, input: impl Read) -> Result<String> {
         self.report(weft_ops::read_log(input)?)
     }
 
-    fn listen(&self) -> Result<Report> {
+    fn listen(&self) -> Result<String> {
         let (server, upstream) = server_to_hear(self.upstream.as_ref())?;
         announce(&server, self.seconds);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -66,10 +68,19 @@ impl AdviseArgs {
         self.report(log).with_context(|| server.to_string())
     }
 
-    fn report(&self, mut log: Log) -> Result<Report> {
+    fn report(&self, mut log: Log) -> Result<String> {
         log.source.stored.shard_maxmemory = self.maxmemory;
-        Ok(log.report(if self.cluster { Mode::Cluster } else { Mode::Static }, self.shards)?)
+        let mode = if self.cluster { Mode::Cluster } else { Mode::Static };
+        match log.report(mode, self.shards) {
+            Err(ReportError::Empty) if let Some(idle) = IdleReport::new(&log.source, mode, self.shards) => text_of(&idle, self.json),
+            report => text_of(&report?, self.json),
+        }
     }
+}
+
+/// `report` as a page, or as JSON.
+pub(super) fn text_of(report: &(impl Display + Serialize), is_json: bool) -> Result<String> {
+    Ok(if is_json { serde_json::to_string_pretty(report)? + "\n" } else { report.to_string() })
 }
 
 fn bytes(text: &str) -> Result<u64, &'static str> {

@@ -16,7 +16,7 @@ use weft_routing::slot_map::Mode;
 use weft_settings::affinity::{Edit, Entry, Rule};
 use weft_settings::config::{Config, ConfigError, Sidecar, StaticConfig, TopologyConfig, UPSTREAM_VARIABLE, variables};
 
-use super::advise::{announce, server_to_hear};
+use super::advise::{announce, server_to_hear, text_of};
 use super::{paths, print};
 use crate::dev::{ShardOptions, Shards};
 
@@ -75,7 +75,7 @@ impl ReplayArgs {
     pub(super) fn run(self) -> Result<()> {
         let runtime = Builder::new_current_thread().enable_all().build_local(LocalOptions::default())?;
         let report = runtime.block_on(Box::pin(self.replay()))?;
-        print(&if self.json { serde_json::to_string_pretty(&report)? + "\n" } else { report.to_string() })?;
+        print(&text_of(&report, self.json)?)?;
         match report.verdict {
             Verdict::Equal => Ok(()),
             Verdict::Different => Err(Failed(2, "the replay has found differences").into()),

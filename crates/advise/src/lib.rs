@@ -4,7 +4,7 @@
 //! 2. `workload` numbers the keys of the sample, and `pattern` finds their IDs.
 //! 3. `forecast` places the keys by the proxy's own routing, and prices each call by the instruction counts in `cost`.
 //! 4. `grouping` proposes groups of keys, and `rules` writes their rules. `cure` keeps those that save time and cause no `crowding`.
-//! 5. [`Report`] is the result, with its `memory`, `caveats`, `verdict` and `next_steps`. `page` prints it.
+//! 5. [`Report`] is the result, with its `memory`, `caveats`, `verdict` and `next_steps`. `page` prints it. An `idle` server gets only the first.
 //!
 //! Only names of commands and keys get past the first step, so no later one can show a value or a password. The same input always gives
 //! the same report. `weft replay` reads its lines and words its report with the same parts.
@@ -18,6 +18,7 @@ mod differences;
 mod eviction;
 mod forecast;
 mod grouping;
+mod idle;
 mod line;
 mod lines;
 mod log;
@@ -36,6 +37,7 @@ mod verdict;
 mod workload;
 
 pub use call::{digest, keys_of, printable, spelt};
+pub use idle::IdleReport;
 pub use line::{Line, SCRIPT_CLIENT};
 pub use lines::Lines;
 pub use log::{Log, LogError};

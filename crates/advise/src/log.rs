@@ -73,14 +73,14 @@ impl Log {
     }
 
     /// Ends the log, and analyses it for so many `shards`. Without a number, the report proposes one.
-    pub fn report(mut self, mode: Mode, shards: Option<u16>) -> Result<Report, ReportError> {
+    pub fn report(&mut self, mode: Mode, shards: Option<u16>) -> Result<Report, ReportError> {
         self.end_line();
         if let Some(skipped) = self.skipped
             && skipped.count > self.read_lines
         {
             return Err(skipped.into());
         }
-        let mut report = Report::new(self.traffic, &self.source, mode, shards)?;
+        let mut report = Report::new(std::mem::take(&mut self.traffic), &self.source, mode, shards)?;
         match self.skipped {
             Some(LogError { count: 1, first, .. }) => {
                 report.notes.push(format!("Skipped 1 line that is incomplete or not from MONITOR: line {first}."));

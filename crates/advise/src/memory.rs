@@ -1,5 +1,7 @@
 //! Places the stored keys on the planned shards, from a sample of their sizes.
 
+use std::fmt::{self, Display, Formatter};
+
 use foldhash::HashMap;
 use serde::Serialize;
 use weft_redis::slot::hash_tag;
@@ -7,7 +9,7 @@ use weft_routing::slot_map::Mode;
 use weft_settings::affinity::{Affinity, Rule};
 
 use crate::call::even_map;
-use crate::page::{percent, size};
+use crate::page::{counted, percent, size, wrapped};
 use crate::pattern::{TOKEN_BYTES, learn, printable};
 use crate::source::Stored;
 
@@ -128,6 +130,28 @@ impl Memory {
 
     fn largest_unit(&self) -> Option<&Large> {
         self.largest_keys.iter().chain(&self.largest_groups).max_by_key(|large| large.bytes)
+    }
+}
+
+impl Display for Memory {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let sample =
+            if self.sampled_keys < self.keys { format!(", by a sample of {}", counted(self.sampled_keys, "key")) } else { String::new() };
+        writeln!(f, "\nMEMORY: {} in {}{sample}", size(self.data), counted(self.keys, "key"))?;
+        let limit = self.shard_maxmemory.map(|limit| format!("; each of {}", size(limit))).unwrap_or_default();
+        wrapped(f, "  on the shards:  ", &(Vec::from_iter(self.shards.iter().copied().map(size)).join(", ") + &limit))?;
+        for (title, all) in [("largest keys:", &self.largest_keys), ("largest groups:", &self.largest_groups)] {
+            for (position, large) in all.iter().enumerate() {
+                let title = if position == 0 { title } else { "" };
+                let name = if large.name.is_empty() { "\"\"" } else { &large.name };
+                writeln!(f, "  {title:<16}{name} ({}, on shard {})", size(large.bytes), large.shard)?;
+            }
+        }
+        if self.may_miss_large_keys() {
+            let missed = size(self.unexplained);
+            wrapped(f, "  ", &format!("The sample misses {missed}, perhaps in a few large keys. `redis-cli --memkeys` finds them."))?;
+        }
+        Ok(())
     }
 }
 

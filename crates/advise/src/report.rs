@@ -322,7 +322,7 @@ fn config(cures: &[Advice], plan: &Plan) -> Vec<String> {
 
 /// The part of a core that a proposed shard uses, which leaves room for peaks.
 pub(super) const SHARD_LOAD: f64 = 0.6;
-const PROPOSED_SHARDS_MAX: u16 = 64;
+pub(super) const PROPOSED_SHARDS_MAX: u16 = 64;
 const PROPOSALS_MAX: usize = 3;
 
 /// A reader would notice figures that differ by this factor.

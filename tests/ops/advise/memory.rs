@@ -1,11 +1,11 @@
 //! `weft advise` plans for the memory of a live server.
 
 use serde_json::{Value, json};
-use weft_advise::{Log, Source, Stored};
+use weft_advise::{IdleReport, Log, Source, Stored};
 use weft_routing::slot_map::Mode;
 
 use super::sources::heard;
-use super::{for_users, log};
+use super::{for_users, log, must_note};
 use crate::support::{Flavor, Server};
 
 const MIB: u64 = 1 << 20;
@@ -54,4 +54,20 @@ fn it_finds_the_largest_key_and_group_of_a_live_server() {
     let memory = &heard(server.address(), &mut client, "GET a")["memory"];
     assert_eq!((&memory["largest_keys"][0]["name"], &memory["largest_groups"][0]["name"]), (&json!("large"), &json!("even")));
     assert_eq!((&memory["keys"], &memory["shard_maxmemory"]), (&json!(10_001), &json!(40 * MIB)));
+}
+
+#[test]
+fn an_idle_server_gets_a_plan_for_its_memory_and_no_verdict() {
+    let server = Server::start(Flavor::main(), &["--maxmemory", "40mb"]);
+    let mut client = server.client();
+    client.must_int("SETRANGE large 4000000 x", 4_000_001);
+    let report = heard(server.address(), &mut client, "");
+    assert_eq!((&report["memory"]["largest_keys"][0]["name"], report.get("verdict")), (&json!("large"), None));
+    must_note(&report, "No request was seen");
+
+    let full = Source { stored: Stored { shard_maxmemory: Some(2 * MIB), ..stored(30 * MIB, 0, 1) }, ..Source::default() };
+    let report = IdleReport::new(&full, Mode::Static, None).unwrap();
+    let page = report.to_string();
+    assert!(json!(report)["shards"].as_u64().unwrap() > 30, "{page}");
+    assert!(page.contains("The server uses 75% of its maxmemory") && page.contains("MEMORY: 30.0 MiB in 1,001 keys"), "{page}");
 }
