@@ -109,6 +109,14 @@ fn clients_that_share_keys_keep_their_order_and_the_costs_are_measured() {
 }
 
 #[test]
+fn a_script_keeps_its_place_among_requests_for_keys_that_it_did_not_use_in_the_recording() {
+    let script = "EVAL return_redis.call('INCR',KEYS[1]:upper()) 1";
+    let uses = format!("@a MSET N# 10 x# 1 y# 1; @b {script} n#; @c {script} n#; @d GET z#; @e {script} m#; @f MGET M# x y");
+    let report = Recorded::of(&repeated(50, &uses)).report("", 0);
+    assert_eq!((&report["requests"], &report["keys"]), (&counts(300, 0, 0), &counts(200, 0, 0)), "{report:#}");
+}
+
+#[test]
 fn blocking_pops_get_what_later_writes_bring_and_messages_are_compared() {
     let recorded = Recorded::of(
         "@a BLPOP p q 0; @b BLMOVE q r LEFT LEFT 0; @c BRPOP r 0; @d BLPOP q 0.001; @x XREAD BLOCK 0 STREAMS s $; PING; RPUSH q 1 2 3;

@@ -61,9 +61,9 @@ impl Clients {
         Some(name.clone())
     }
 
-    /// Sends what all clients have queued for `side`, and waits for the replies.
-    pub(super) async fn exchange(&mut self, side: usize) -> Result<()> {
-        let busy = self.all.values_mut().map(|client| &mut client.links[side]).filter(|link| link.has_work());
+    /// Sends what all clients have queued, and waits for the replies.
+    pub(super) async fn exchange(&mut self) -> Result<()> {
+        let busy = self.all.values_mut().flat_map(|client| &mut client.links).filter(|link| link.has_work());
         try_join_all(Vec::from_iter(busy).into_iter().map(Link::exchange)).await.map(drop)
     }
 

@@ -1,7 +1,7 @@
 //! Runs the steps of a recording on both sides, with the effect of their recorded order.
 //!
-//! Each [`Round`] runs at the target first, and then at the reference. So no key lives longer at the target, and the TTLs that the reference
-//! tells before a round show every key that the clock could take from one side only.
+//! Each stage of a [`Round`] runs at the target first, and then at the reference, while the target runs the next one. So no key lives longer
+//! at the target, and the TTLs that the reference tells before a round show every key that the clock could take from one side only.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::Instant;
@@ -153,7 +153,7 @@ impl<'a> Player<'a> {
             return self.begin_pop(step).await;
         }
         let woken = self.pops.woken_by(&step);
-        let is_alone = step.runs_alone() || !woken.is_empty();
+        let is_alone = step.runs_alone() || step.calls.iter().any(|call| self.scripts.runs_alone(call)) || !woken.is_empty();
         if is_alone || !self.round.admits(&step, self.terms.takes_pipelines) {
             self.flush().await?;
         }
@@ -219,23 +219,21 @@ impl<'a> Player<'a> {
 
     /// Runs the round.
     async fn flush(&mut self) -> Result<()> {
-        if self.round.steps.is_empty() {
+        if self.round.stages.is_empty() {
             return Ok(());
         }
         let start = Instant::now();
         *self.unsettled = self.round.keys.keys().cloned().collect();
         let ttls = self.ttls(self.unsettled.clone()).await?;
-        for step in &self.round.steps {
-            let client = self.clients.get(&step.client);
-            if step.calls[0].is_subscription() {
-                client.subscription = Some(step.calls[0].line);
-            }
-            client.links.iter_mut().for_each(|link| queue(link, step));
+        let stages = std::mem::take(&mut self.round).stages;
+        for stage in &stages {
+            self.queue_stage(stage, TARGET);
+            self.clients.exchange().await?;
+            self.queue_stage(stage, REFERENCE);
         }
-        self.clients.exchange(TARGET).await?;
-        self.clients.exchange(REFERENCE).await?;
+        self.clients.exchange().await?;
         self.sides.note_lag(start);
-        let steps = std::mem::take(&mut self.round).steps;
+        let steps = Vec::from_iter(stages.into_iter().flatten());
         for step in &steps {
             let links = &mut self.clients.get(&step.client).links;
             let replies = Vec::from_iter(step.calls.iter().map(|_| links.each_mut().map(Link::reply)));
@@ -248,6 +246,16 @@ impl<'a> Player<'a> {
             self.drop_if_closed(step);
         }
         Ok(())
+    }
+
+    fn queue_stage(&mut self, stage: &[Step], side: usize) {
+        for step in stage {
+            let client = self.clients.get(&step.client);
+            if step.calls[0].is_subscription() {
+                client.subscription = Some(step.calls[0].line);
+            }
+            queue(&mut client.links[side], step);
+        }
     }
 
     /// Forgets a client whose connections are no longer in the same state. Its next request opens new ones.

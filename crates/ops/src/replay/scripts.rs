@@ -8,11 +8,12 @@ use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use memchr::memmem;
 use weft_advise::digest;
+use weft_redis::command::script::Analysis;
 use weft_redis::resp::{Request, Value};
 
 use super::compare::field;
 use super::link::{Endpoint, Link};
-use super::step::{Call, Doubt};
+use super::step::{Call, Doubt, can_set_expiry};
 
 #[derive(Default)]
 pub(super) struct Scripts {
@@ -38,6 +39,8 @@ struct Script {
     doubt: Option<Doubt>,
     draws_numbers: bool,
     reads_hashes: bool,
+    /// Whether its text proves that it sets no expiry.
+    sets_no_expiry: bool,
     /// How the names begin that it writes without declaring them.
     undeclared: BTreeSet<Bytes>,
 }
@@ -141,6 +144,13 @@ impl Scripts {
         self.chance(call).or_else(|| call.inner.iter().find_map(Call::varying_result)).or(of_any_call)
     }
 
+    /// Whether `call` is a script whose effects must be looked at before anything else runs: it may set an expiry, or its result may vary.
+    pub(super) fn runs_alone(&self, call: &Call) -> bool {
+        let Some(name) = &call.script else { return false };
+        let sets_no_expiry = !call.is_function() && self.known.get(name).is_some_and(|script| script.sets_no_expiry);
+        !sets_no_expiry || self.doubt(call).is_some()
+    }
+
     /// A doubt if `call` is a script that may draw random numbers, which MONITOR does not show.
     pub(super) fn chance(&self, call: &Call) -> Option<Doubt> {
         let script = self.known.get(call.script.as_ref()?)?;
@@ -185,6 +195,7 @@ impl Scripts {
             self.text_bytes += text.len();
             script.text = Some(Bytes::copy_from_slice(text));
             script.draws_numbers = draws_numbers(text);
+            script.sets_no_expiry = Analysis::of(text).commands().is_some_and(|commands| !commands.iter().copied().any(can_set_expiry));
         }
         Some(script)
     }

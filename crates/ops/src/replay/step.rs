@@ -85,14 +85,18 @@ impl Step {
         used.chain(self.watched.iter().map(|key| (key, Access::Read)))
     }
 
-    /// Whether its keys do not tell all that it depends on or changes.
+    pub(super) fn has_script(&self) -> bool {
+        self.calls.iter().any(|call| call.script.is_some())
+    }
+
+    /// Whether its keys do not tell all that it depends on or changes, for another reason than a script.
     pub(super) fn runs_alone(&self) -> bool {
         self.calls.iter().any(|call| {
             let Some(spec) = call.spec else { return true };
             match spec.handling {
                 _ if matches!(spec.name, "quit" | "reset" | "sort" | "sort_ro" | "move" | "copy") => true,
-                Handling::Local | Handling::Transaction | Handling::AnyShard => false,
-                Handling::Script | Handling::PubSub | Handling::Cursor => true,
+                Handling::Local | Handling::Transaction | Handling::AnyShard | Handling::Script => false,
+                Handling::PubSub | Handling::Cursor => true,
                 _ => call.keys.is_empty() || call.varying_write().is_some(),
             }
         })
@@ -156,8 +160,7 @@ impl Call {
     pub(super) fn may_set_expiry(&self) -> bool {
         match self.name() {
             "set" => self.request.argc() > 3,
-            "" | "restore" | "rename" | "renamenx" | "copy" | "move" => true,
-            name => self.script.is_some() || self.is_write() && (name.contains("expire") || name.ends_with("ex")),
+            _ => self.script.is_some() || self.spec.is_none_or(can_set_expiry),
         }
     }
 
@@ -223,6 +226,12 @@ impl Call {
     pub(super) fn reads_expiry(&self) -> bool {
         self.name().ends_with("ttl") || self.name().ends_with("expiretime")
     }
+}
+
+/// Whether a command gives a key or a field an expiry, with some arguments.
+pub(super) fn can_set_expiry(spec: &CommandSpec) -> bool {
+    matches!(spec.name, "set" | "restore" | "rename" | "renamenx" | "copy" | "move")
+        || spec.is_write() && (spec.name.contains("expire") || spec.name.ends_with("ex"))
 }
 
 /// Whether a command would act outside of the replay, or needs what a log lacks, such as a password or the ID of another client.
