@@ -31,7 +31,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use weft_advise::{SourceKind, counted};
 use weft_redis::command::Access;
-use weft_redis::resp::Value;
+use weft_redis::resp::{Info, Value};
 use weft_routing::route::is_internal;
 use weft_settings::config::variables::AGAINST_PASSWORD;
 use weft_settings::config::{Config, TopologyConfig};
@@ -379,8 +379,8 @@ async fn find_last_writes(recording: &Recording, differences: &mut [Difference])
 
 /// The run ID of the server at the other end of `link`, if it tells.
 async fn run_id(link: &mut Link) -> Option<String> {
-    let info = link.call(0, &[b"INFO", b"server"]).await.ok()?;
-    String::from_utf8_lossy(info.text()?).lines().find_map(|line| line.strip_prefix("run_id:")).map(str::to_owned)
+    let info = link.info("server").await.ok()??;
+    Info::new(&info).get("run_id").map(str::to_owned)
 }
 
 /// Deletes the reference's keys and libraries from the target, and the `unsettled` keys.

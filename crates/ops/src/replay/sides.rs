@@ -119,22 +119,20 @@ impl Sides {
         Ok(counts.any(|count| count != "0"))
     }
 
-    /// Compares `keys`. The reference is read first: what has expired there has expired at the target.
+    /// Compares at most [`DUMPS_MAX`] `keys`. The reference is read first: what has expired there has expired at the target.
     pub(super) async fn compare(&mut self, keys: &[Key]) -> Result<Vec<Compared>> {
+        let (start, read_ms) = (Instant::now(), unix_ms());
+        let expected = read(&mut self.links[REFERENCE], keys).await?;
+        let found = read(&mut self.links[TARGET], keys).await?;
+        let read_duration = start.elapsed();
+        let allowance = Allowance { lag_ms: self.allowance.lag_ms + read_duration.as_millis() as u64, ..self.allowance };
         let mut all = Vec::new();
-        for keys in keys.chunks(DUMPS_MAX) {
-            let (start, read_ms) = (Instant::now(), unix_ms());
-            let expected = read(&mut self.links[REFERENCE], keys).await?;
-            let found = read(&mut self.links[TARGET], keys).await?;
-            let read_duration = start.elapsed();
-            let allowance = Allowance { lag_ms: self.allowance.lag_ms + read_duration.as_millis() as u64, ..self.allowance };
-            for ((key, expected), found) in keys.iter().zip(expected).zip(found) {
-                let mut outcome = allowance.states(&expected, &found);
-                if matches!(outcome, Outcome::Different(_)) {
-                    outcome = self.lasting_doubt(key, true).await?.map_or(outcome, Outcome::Unjudged);
-                }
-                all.push(Compared { key: key.clone(), states: [expected, found], outcome, read_ms, read_duration });
+        for ((key, expected), found) in keys.iter().zip(expected).zip(found) {
+            let mut outcome = allowance.states(&expected, &found);
+            if matches!(outcome, Outcome::Different(_)) {
+                outcome = self.lasting_doubt(key, true).await?.map_or(outcome, Outcome::Unjudged);
             }
+            all.push(Compared { key: key.clone(), states: [expected, found], outcome, read_ms, read_duration });
         }
         Ok(all)
     }
