@@ -2,7 +2,6 @@
 
 use std::fmt::{Display, Formatter, Result};
 
-use crate::memory::Memory;
 use crate::report::{Advice, Outlook, Report, SHARD_LOAD};
 use crate::verdict::Choice;
 
@@ -16,7 +15,7 @@ impl Display for Report {
         }
         self.write_verdict(f)?;
         if let Some(memory) = &self.memory {
-            write_memory(f, memory)?;
+            memory.fmt(f)?;
         }
         self.write_shapes(f)?;
         self.write_cure(f)?;
@@ -126,28 +125,6 @@ impl Report {
         }
         Ok(())
     }
-}
-
-fn write_memory(f: &mut Formatter<'_>, memory: &Memory) -> Result {
-    let sample =
-        if memory.sampled_keys < memory.keys { format!(", by a sample of {}", counted(memory.sampled_keys, "key")) } else { String::new() };
-    writeln!(f, "\nMEMORY: {} in {}{sample}", size(memory.data), counted(memory.keys, "key"))?;
-    let limit = memory.shard_maxmemory.map(|limit| format!("; each of {}", size(limit))).unwrap_or_default();
-    wrapped(f, "  on the shards:  ", &(Vec::from_iter(memory.shards.iter().copied().map(size)).join(", ") + &limit))?;
-    for (title, all) in [("largest keys:", &memory.largest_keys), ("largest groups:", &memory.largest_groups)] {
-        for (position, large) in all.iter().enumerate() {
-            let title = if position == 0 { title } else { "" };
-            writeln!(f, "  {title:<16}{} ({}, on shard {})", visible(&large.name), size(large.bytes), large.shard)?;
-        }
-    }
-    if memory.may_miss_large_keys() {
-        wrapped(
-            f,
-            "  ",
-            &format!("The sample misses {}, perhaps in a few large keys. `redis-cli --memkeys` finds them.", size(memory.unexplained)),
-        )?;
-    }
-    Ok(())
 }
 
 fn write_outlook(f: &mut Formatter<'_>, title: &str, outlook: &Outlook) -> Result {
