@@ -8,8 +8,25 @@
 local commands, rights = require('commands'), require('rights')
 local args, try, rest = ARGV, redis.pcall, 2
 
+-- Runs the first SETs of a static shard by one check and one MSET, unless one of their keys is locked. Returns the position behind them.
+local function set_together(lock_set)
+  local words, count = {}, 0
+  for at = 2, math.min(#args, 3000), 3 do
+    if args[at] ~= lock_set then break end
+    words[count + 1], words[count + 2], count = args[at + 1], args[at + 2], count + 2
+  end
+  if try('EXISTS', lock_set) ~= 0 then
+    local locks = {}
+    for at = 1, count, 2 do locks[at], locks[at + 1] = '__weft:x:' .. words[at], '__weft:s:' .. words[at] end
+    if try('EXISTS', unpack(locks)) ~= 0 then return 2 end
+  end
+  return try('MSET', unpack(words)).err and 2 or 2 + count / 2 * 3
+end
+if args[5] == '__weft:g' and args[2] == args[5] then rest = set_together(args[2]) end
+
 -- The usual runs are SETs of free keys. All checks come first, which costs a server less than taking turns.
-for at = 2, #args, 3 do
+local first = rest
+for at = first, #args, 3 do
   -- A lock set's name is longer than any of the numbers.
   if #args[at] < 8 then break end
   if try('EXISTS', args[at]) ~= 0 then
@@ -18,7 +35,7 @@ for at = 2, #args, 3 do
   end
   rest = at + 3
 end
-for at = 2, rest - 1, 3 do
+for at = first, rest - 1, 3 do
   if try('SET', args[at + 1], args[at + 2]).err then
     rest = at
     break
