@@ -144,6 +144,12 @@ impl Claim {
         by_shard.chain(self.has_met_claim.then_some(self.complete)).collect()
     }
 
+    /// Notes that a request under these locks may still reach the shard. It would check only that the hold stands, so the locks must stay for
+    /// as long as that does.
+    pub fn note_lost_reply(&self) {
+        self.hold.table.borrow_mut().doubt(self.member);
+    }
+
     /// Releases the locks that the first `kept` links do not need.
     pub fn release_behind(&self, kept: usize) {
         let mut table = self.hold.table.borrow_mut();

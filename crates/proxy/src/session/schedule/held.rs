@@ -184,7 +184,7 @@ impl Group<'_> {
             Ok(Err(refusal)) => return Err(refusal),
             // The chains must not keep their keys for a shard that has failed under the transaction. If that is refused after all, its
             // jobs are like those of a lost hold.
-            Err(_) => drop(join(commit, self.run_chains(&chains, true)).await),
+            Err(_) => drop(join(commit, self.chains(true).run(&chains)).await),
         }
         Ok(Attempt::Made)
     }
@@ -194,29 +194,26 @@ impl Group<'_> {
         if !self.share.is_for_reads() && !self.jobs.iter().any(|job| job.profile.publishes) {
             self.turn.fix();
         }
-        self.run_chains(&chains, true).await;
+        self.chains(true).run(&chains).await;
     }
 
     /// Runs the chains, and keeps all locks until the messages are sent, or for a lease.
     async fn run_with_messages(&self, chains: Vec<Claimed<'_>>) {
+        let runner = self.chains(false);
         let mut work = pin!(async {
-            self.run_chains(&chains, false).await;
+            runner.run(&chains).await;
             self.results.close(self.turn);
             self.results.until_answered().await;
         });
         if timeout(self.executor.services.config.transactions.lease, &mut work).await.is_err() {
             self.results.give_up_messages();
-            for (_, claim) in &chains {
-                claim.release_behind(0);
-            }
+            runner.begin_releasing(&chains);
             work.await;
         }
     }
 
-    async fn run_chains(&self, chains: &[Claimed<'_>], releases: bool) {
-        let commands: usize = chains.iter().flat_map(|(chain, _)| &chain.portions).map(|portion| portion.positions.len()).sum();
-        self.executor.services.counts.add(Counter::LockedForOrder, commands as u64);
-        Chains { executor: self.executor, results: &self.results, share: self.share, releases }.run(chains).await;
+    fn chains(&self, releases: bool) -> Chains<'_> {
+        Chains { executor: self.executor, results: &self.results, share: self.share, releases: releases.into() }
     }
 
     /// Reads the conditions of the transaction under its locks, unless the prepare alone may check them. It may not beside chains that

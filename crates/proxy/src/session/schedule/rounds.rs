@@ -240,7 +240,8 @@ impl Schedule {
         let count_max = if client.window.buffered() > pace::REPLY_BYTES_MAX { 1 } else { uncounted + JOBS_MAX };
         let mut keys = 0;
         let mut load = 0;
-        let mut only_reads = true;
+        // Behind a running round, no read can be repeated.
+        let mut only_reads = uncounted == 0;
         for (number, Entry { job, unit }) in self.jobs.iter().take(count_max).enumerate() {
             keys += if number < uncounted { 0 } else { job.profile.keys.len() };
             // Reads that travel without a write can be dropped and repeated.

@@ -197,7 +197,15 @@ impl Table {
         match ending {
             Ending::Released if release.is_last => member.standing = Standing::Gone,
             Ending::Released | Ending::Kept => {}
-            Ending::Unknown => member.standing = Standing::Unsure,
+            Ending::Unknown => self.doubt(release.member),
+        }
+    }
+
+    /// Releases no further lock of `member` before all of them.
+    pub(super) fn doubt(&mut self, member: usize) {
+        let standing = &mut self.members[member].standing;
+        if *standing == Standing::Sure {
+            *standing = Standing::Unsure;
         }
     }
 

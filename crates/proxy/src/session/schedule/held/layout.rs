@@ -1,5 +1,6 @@
 //! Divides the jobs of a held group into its transaction and its chains, which have no key in common.
 
+use std::cell::Cell;
 use std::rc::Rc;
 
 use foldhash::HashMap;
@@ -32,6 +33,8 @@ pub(super) struct Chain<'a> {
     pub(super) links: Vec<Chained<'a>>,
     /// For each link.
     pub(super) portions: SmallVec<Portion, 1>,
+    /// No link is in flight, or will be sent.
+    pub(super) has_ended: Cell<bool>,
 }
 
 impl<'a> Layout<'a> {
@@ -57,7 +60,7 @@ impl<'a> Layout<'a> {
             let mut push = |place, link, portion| {
                 let index = *indices.entry(ChainName { place, component }).or_insert(layout.chains.len());
                 if index == layout.chains.len() {
-                    layout.chains.push(Chain { place, links: Vec::new(), portions: SmallVec::new() });
+                    layout.chains.push(Chain { place, links: Vec::new(), portions: SmallVec::new(), has_ended: Cell::new(false) });
                 }
                 layout.chains[index].links.push(link);
                 layout.chains[index].portions.push(portion);
