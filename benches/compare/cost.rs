@@ -55,21 +55,21 @@ pub(crate) struct Subject {
 enum Work {
     /// A part of weft by itself; the argument is the number of operations.
     Alone(fn(u64) -> anyhow::Result<()>),
-    /// A row of [`crate::workload::WORKLOADS`], run by one client through a whole weft.
+    /// A row of [`crate::workload::WORKLOADS`], run by one client through a whole weft that keeps no order.
     Served(&'static str, Mode),
     /// Other traffic through a whole weft on static shards, with these lines in its configuration.
     Traffic(Traffic, &'static str),
 }
 
 /// The table of subjects, in the order in which they are counted and shown.
-pub(crate) const SUBJECTS: [Subject; 20] = [
+pub(crate) const SUBJECTS: [Subject; 22] = [
     alone("decode", "decoding a request, of 16 SETs that came together", alone::decode),
     alone("scan", "finding a reply's end, of 16 values that came together", alone::scan),
     alone("route", "routing a SET: its row, its key, its slot, its shard", alone::route),
     served("get-p1", "GET, one at a time", 2_000),
     served("set-p1", "SET, one at a time", 2_000),
-    served("get-p16", "GET, pipelines of 16", 8_000),
-    served("set-p16", "SET, pipelines of 16", 8_000),
+    served("get-p16", "GET, pipelines of 16, unordered", 8_000),
+    served("set-p16", "SET, pipelines of 16, unordered", 8_000),
     served("multi-1", "MULTI of two SETs on one shard", 1_000),
     served("multi-2", "MULTI of two SETs on two shards", 1_000),
     served("watch-2", "WATCH, read, write on two shards", 500),
@@ -78,10 +78,12 @@ pub(crate) const SUBJECTS: [Subject; 20] = [
     traffic("job", "job, one at a time", JOB, "", 500),
     traffic("limit-u64", "limit, pipelines of 64, unordered", LIMIT.pipelined(64), UNORDERED, 1_600),
     traffic("count-u64", "count, pipelines of 64, unordered", COUNT.pipelined(64), UNORDERED, 1_600),
+    traffic("get-p64", "GET, pipelines of 64", shards::GET.pipelined(64), "", 3_200),
+    traffic("set-p64", "SET, pipelines of 64", shards::SET.pipelined(64), "", 3_200),
     traffic("limit-p64", "limit, pipelines of 64", LIMIT.pipelined(64), "", 1_600),
     traffic("web-p64", "web, pipelines of 64", WEB.pipelined(64), "", 4_800),
-    in_cluster("cl-get", "get-p16", "GET in a cluster, pipelines of 16", 4_000),
-    in_cluster("cl-set", "set-p16", "SET in a cluster, pipelines of 16", 4_000),
+    in_cluster("cl-get", "get-p16", "GET in a cluster, pipelines of 16, unordered", 4_000),
+    in_cluster("cl-set", "set-p16", "SET in a cluster, pipelines of 16, unordered", 4_000),
     in_cluster("cl-multi", "multi-2", "MULTI of two SETs on two nodes of a cluster", 500),
 ];
 

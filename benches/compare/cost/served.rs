@@ -21,7 +21,7 @@ use weft_routing::slot_map::Mode;
 use crate::client::Client;
 use crate::cost::callgrind::{Callgrind, instructions};
 use crate::cost::relay::{self, Process, Turn, wait_until_asleep};
-use crate::cost::traffic::Traffic;
+use crate::cost::traffic::{Traffic, UNORDERED};
 use crate::keyspace::{self, Placement};
 use crate::load::random::Random;
 use crate::load::script::Script;
@@ -47,7 +47,7 @@ pub(super) struct Run {
 /// Counts `operations` of `workload`.
 pub(super) fn total(workload: &str, mode: Mode, operations: u64, callgrind: &Callgrind, path: &Path) -> anyhow::Result<Run> {
     let operation = Workload::named(workload).context("no such workload")?.operation();
-    run(mode, "", callgrind, path, |stage| {
+    run(mode, UNORDERED, callgrind, path, |stage| {
         let placement = Placement::learn(&mut stage.direct, KEYS)?;
         stage.load(&operation, &placement, operations)?;
         records::wait_until_deleted(&mut stage.direct)

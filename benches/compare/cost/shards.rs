@@ -42,8 +42,8 @@ pub(super) struct ShardCost {
 /// A name, its traffic, and how many operations are counted.
 type Row = (&'static str, Traffic, u64);
 
-const GET: Traffic = Traffic::drawn(&[&[Get(A)]], Draw::TwoShards);
-const SET: Traffic = Traffic::drawn(&[&[Set(A)]], Draw::TwoShards);
+pub(super) const GET: Traffic = Traffic::drawn(&[&[Get(A)]], Draw::TwoShards);
+pub(super) const SET: Traffic = Traffic::drawn(&[&[Set(A)]], Draw::TwoShards);
 
 /// The rows that are also counted at one Redis without weft.
 const COMMON_ROWS: &[Row] = &[
@@ -59,8 +59,7 @@ const COMMON_ROWS: &[Row] = &[
     ("GET, pipelined", GET.pipelined(64), 3_200),
     ("SET, pipelined", SET.pipelined(64), 3_200),
     ("limit, pipelined", LIMIT.pipelined(64), 640),
-    // Now and then a pipeline repeats its reads. Among a hundred pipelines, that adds less than a percent each time.
-    ("web, pipelined", WEB.pipelined(64), 6_400),
+    ("web, pipelined", WEB.pipelined(64), 1_920),
     ("count, pipelined", COUNT.pipelined(64), 640),
     ("transfer, pipelined", Traffic::drawn(TRANSFER, Draw::Apart(2)).pipelined(32), 320),
 ];
@@ -77,8 +76,12 @@ const SHARDED_ROWS: &[Row] = &[
     ("job, sandboxed", SANDBOXED_JOB, 1_000),
 ];
 
-const UNORDERED_ROWS: &[Row] =
-    &[("limit, pipelined, unordered", LIMIT.pipelined(64), 640), ("count, pipelined, unordered", COUNT.pipelined(64), 1_600)];
+const UNORDERED_ROWS: &[Row] = &[
+    ("GET, pipelined, unordered", GET.pipelined(64), 3_200),
+    ("SET, pipelined, unordered", SET.pipelined(64), 3_200),
+    ("limit, pipelined, unordered", LIMIT.pipelined(64), 640),
+    ("count, pipelined, unordered", COUNT.pipelined(64), 1_600),
+];
 
 /// So many of each operation run before any is counted. They open the connections, and load the scripts.
 pub(super) const WARM_UP: u64 = 20;

@@ -116,7 +116,7 @@ impl Costs {
             }
             Order::Locks => {
                 let batch = span.batch(calls.into());
-                work + self.locked(operation).at(batch) + LOCKED_ROUND_TRIPS * ROUND_TRIP / batch.max(clients)
+                work + self.locked(operation, reads == calls).at(batch.max(clients)) + LOCKED_ROUND_TRIPS * ROUND_TRIP / batch.max(clients)
             }
         }
     }
@@ -184,25 +184,27 @@ impl Costs {
     fn price(&self, operation: Operation) -> Price {
         let price = |alone: &[u32], batched: &[u32]| Price { alone: self.count(alone), batched: self.count(batched) };
         match operation {
-            Operation::Get => price(&counts::GET, &counts::GET_PIPELINED),
-            Operation::Set => price(&counts::SET, &counts::SET_PIPELINED),
+            Operation::Get => price(&counts::GET, &counts::GET_PIPELINED_UNORDERED),
+            Operation::Set => price(&counts::SET, &counts::SET_PIPELINED_UNORDERED),
             Operation::Count => price(&counts::COUNT, &counts::COUNT_PIPELINED_UNORDERED),
             Operation::Limit => price(&counts::LIMIT, &counts::LIMIT_PIPELINED_UNORDERED),
         }
     }
 
-    /// The price of `operation` in a burst that locks its keys.
-    fn locked(&self, operation: Operation) -> Price {
+    /// The price of `operation` in a burst that locks its keys, or takes a snapshot if it `only_reads`.
+    fn locked(&self, operation: Operation, only_reads: bool) -> Price {
         let limit = self.count(&counts::LIMIT_PIPELINED);
         let count = self.count(&counts::COUNT_PIPELINED);
         let batched = match operation {
+            Operation::Get if only_reads => self.count(&counts::GET_PIPELINED),
             Operation::Get => (self.count(&counts::WEB_PIPELINED) - limit * WEB_SCRIPT_SHARE) / (1.0 - WEB_SCRIPT_SHARE),
-            Operation::Set => self.price(Operation::Set).batched + count - self.price(Operation::Count).batched,
+            Operation::Set => self.count(&counts::SET_PIPELINED),
             Operation::Count => count,
             Operation::Limit => limit,
         };
-        // Locking and releasing at one shard take two scripts, as one participant of a transfer does.
-        let alone = self.price(operation).alone + self.count(&counts::TRANSFER) / PAIR;
+        // Locking and releasing at one shard take two scripts, as one participant of a transfer does. A snapshot takes a watch instead.
+        let fixed = if only_reads { self.count(&counts::MGET_OF_TEN) } else { self.count(&counts::TRANSFER) };
+        let alone = self.price(operation).alone + fixed / PAIR;
         Price { alone: alone.max(batched), batched }
     }
 
@@ -327,8 +329,8 @@ const TIER_BATCH: f64 = 5.0;
 /// How many requests of a counted pipeline each shard gets.
 const FULL_BATCH: f64 = 32.0;
 
-/// The round trips to each shard for a burst that locks its keys, and for a call that runs on copies.
-const LOCKED_ROUND_TRIPS: f64 = 3.0;
+/// The round trips to each shard for a burst that locks its keys.
+const LOCKED_ROUND_TRIPS: f64 = 2.0;
 const COPIES_ROUND_TRIPS: f64 = 4.0;
 /// How often weft looks at the keys of a blocking call: before it waits, when it is woken, and for the next waiter.
 const BLOCKING_LOOKS: f64 = 3.0;

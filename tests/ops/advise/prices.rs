@@ -34,7 +34,7 @@ fn order_has_a_price_only_for_requests_in_flight_together() {
 }
 
 #[test]
-fn a_pipeline_of_plain_commands_or_of_one_tag_takes_no_locks() {
+fn a_pipeline_of_two_commands_or_of_one_tag_takes_no_locks() {
     let spread = "GET page:$; GET user:$; GET item:$; EVALSHA abc 1 rate:$; lua INCR rate:$";
     let with_locks = cpu(&paced(spread, 3));
     for commands in ["GET page:$; GET user:$", &spread.replace(':', ":{shop}:")] {

@@ -5,8 +5,10 @@
 
 pub(super) const GET: [u32; 3] = [7326, 8493, 3947];
 pub(super) const GET_PIPELINED: [u32; 3] = [3563, 8031, 3410];
+pub(super) const GET_PIPELINED_UNORDERED: [u32; 2] = [3563, 8031];
 pub(super) const SET: [u32; 3] = [17927, 32480, 5379];
 pub(super) const SET_PIPELINED: [u32; 3] = [3085, 23090, 4865];
+pub(super) const SET_PIPELINED_UNORDERED: [u32; 2] = [3085, 23090];
 pub(super) const COUNT: [u32; 3] = [24076, 82977, 16370];
 pub(super) const COUNT_PIPELINED: [u32; 3] = [45610, 110151, 15932];
 pub(super) const COUNT_PIPELINED_UNORDERED: [u32; 2] = [11851, 52346];
