@@ -96,8 +96,10 @@ impl Memory {
         }
         if let Some(large) = self.largest_unit().filter(|large| self.exceeds_plan(large.bytes)) {
             remarks.push(format!("{} takes {}, which no number of shards spreads.", large.name, size(large.bytes)));
-        } else if self.exceeds_plan(self.fullest()) {
-            remarks.push(format!("A shard would begin with more than {} of its maxmemory.", percent(SHARD_FILL)));
+        } else if let Some(limit) = self.shard_maxmemory.filter(|_| self.exceeds_plan(self.fullest())) {
+            let fill = self.fullest() as f64 / limit as f64;
+            let outlook = if fill > 1.0 { "The data do not fit" } else { "That leaves little room to grow" };
+            remarks.push(format!("A shard would begin with {} of its maxmemory. {outlook}: use more shards.", percent(fill)));
         }
         remarks
     }

@@ -71,3 +71,10 @@ fn an_idle_server_gets_a_plan_for_its_memory_and_no_verdict() {
     assert!(json!(report)["shards"].as_u64().unwrap() > 30, "{page}");
     assert!(page.contains("The server uses 75% of its maxmemory") && page.contains("MEMORY: 30.0 MiB in 1,001 keys"), "{page}");
 }
+
+#[test]
+fn it_says_so_if_the_data_do_not_fit_the_chosen_shards() {
+    let source = Source { stored: Stored { shard_maxmemory: Some(8 * MIB), ..stored(30 * MIB, 0, 1) }, ..Source::default() };
+    let page = IdleReport::new(&source, Mode::Static, Some(2)).unwrap().to_string();
+    assert!(page.split_whitespace().collect::<Vec<_>>().join(" ").contains("of its maxmemory. The data do not fit"), "{page}");
+}

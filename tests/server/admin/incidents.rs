@@ -220,3 +220,21 @@ fn a_shard_that_runs_a_long_script_is_called_busy() {
         bystander.must_ok("SCRIPT KILL");
     }
 }
+
+#[test]
+fn a_frozen_shard_is_not_blamed_on_the_script_that_waits_for_it() {
+    let mut shards = Shards::fixed(Flavor::main(), 2);
+    let administered = Administered::with(Weft::setup(&shards).set("upstream.reply_timeout_ms", 600_000));
+    let mut client = administered.weft.client();
+    let call = format!("EVAL return(redis.call('INCR',KEYS[1])) 1 {}", shards.key_on(1, "k"));
+    client.must_int(&call, 1);
+    shards.server(1).process().pause();
+    client.send(&call);
+    eventually(2 * PATIENCE, "the shard alone is blamed", || {
+        let data = administered.overview("");
+        let has_waited = data["waiting"].as_array().unwrap().iter().any(|request| request["time-ms"].as_u64() > Some(7000));
+        let problems = data["problems"].to_string();
+        has_waited && problems.contains("does not answer") && !problems.contains("may be busy with the script")
+    });
+    shards.server(1).process().resume();
+}

@@ -132,7 +132,7 @@ impl Report {
             let (title, place) = match group.subject {
                 Subject::Request => (format!("{} {}", group.command, group.shape), "at"),
                 Subject::Message => (format!("channel {}", group.shape), "for the subscriber of"),
-                Subject::Key => (format!("key {}", group.shape), "of them was last written at"),
+                Subject::Key => (format!("key {}", group.shape), "of them was last used at"),
             };
             let code = error.as_ref().map(|code| format!(" ({code})")).unwrap_or_default();
             let first = line.map(|line| format!("; the first {place} line {line}")).unwrap_or_default();

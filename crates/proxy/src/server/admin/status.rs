@@ -16,6 +16,7 @@ use weft_txn::TORN_AGE;
 
 use super::checks::Checks;
 use super::{exposition, readiness};
+use crate::clients::long_requests::{LongRequest, unix_ms};
 use crate::server::Shared;
 
 /// What a weft remembers to judge its state.
@@ -130,7 +131,7 @@ fn of_silence(shared: &Shared, shard: &str, silence: Silence) -> Finding {
         }
         Silence::Busy => {
             // A busy shard refuses later calls at once, so they do not stay among the long requests.
-            let which = match scripts_at(shared, shard).flatten().next() {
+            let which = match requests_at(shared, shard).find_map(script_of) {
                 Some(script) => format!("; the oldest call that this weft has there is of {script}"),
                 None => ", which may have come through another weft".to_owned(),
             };
@@ -141,15 +142,24 @@ fn of_silence(shared: &Shared, shard: &str, silence: Silence) -> Finding {
 
 /// A clause that names the script for which `shard` has owed a reply longest. Until `busy-reply-threshold`, a script looks like a stall.
 fn suspect(shared: &Shared, shard: &str) -> String {
-    let script = scripts_at(shared, shard).next().flatten();
-    script.map(|script| format!("; it may be busy with the script {script}, which SCRIPT KILL would end")).unwrap_or_default()
+    let oldest = requests_at(shared, shard).next().filter(|request| unix_ms().saturating_sub(request.begun_ms) < BUSY_WITHIN_MS);
+    oldest
+        .and_then(script_of)
+        .map(|script| format!("; it may be busy with the script {script}, which SCRIPT KILL would end"))
+        .unwrap_or_default()
 }
 
-/// For each long request that may wait for `shard`, the oldest first: its script, if it calls one.
-fn scripts_at(shared: &Shared, shard: &str) -> impl Iterator<Item = Option<String>> {
+/// By then a server with the default `busy-reply-threshold` has said that it runs a script.
+const BUSY_WITHIN_MS: u64 = 7000;
+
+/// The long requests that may wait for `shard`, the oldest first.
+fn requests_at(shared: &Shared, shard: &str) -> impl Iterator<Item = LongRequest> {
     let requests = shared.long_requests.running().into_iter();
-    let there = requests.filter(move |request| request.shards.is_empty() || request.shards.iter().any(|name| name == shard));
-    there.map(|request| request.calls.into_iter().find_map(|call| call.script))
+    requests.filter(move |request| request.shards.is_empty() || request.shards.iter().any(|name| name == shard))
+}
+
+fn script_of(request: LongRequest) -> Option<String> {
+    request.calls.into_iter().find_map(|call| call.script)
 }
 
 fn of_process(shared: &Shared) -> Vec<Finding> {
