@@ -105,10 +105,10 @@ const LAYERS: &[(&str, &str)] = &[
     // Only the modules after the type `Session` may see it.
     (
         "crates/proxy/src/session/",
-        "closing placement pace replica_reads schedule::contention context client socket transaction schedule intake local direct exclusive \
+        "closing placement pace replica_reads schedule::contention schedule::load context client socket transaction schedule intake local direct exclusive \
          Session dispatch ending waiting",
     ),
-    ("crates/proxy/src/session/schedule/", "contention share planned job unit held retry rounds"),
+    ("crates/proxy/src/session/schedule/", "contention load turn share planned job unit held retry rounds"),
 ];
 
 const PROXY: &str = "crates/proxy/src/";

@@ -417,6 +417,7 @@ fn policy(order: PipelineOrder) -> RoundPolicy {
         is_strict: true,
         may_lock_ahead: false,
         may_defer_messages: true,
+        notifies_writes: false,
         group_max: usize::MAX,
         script_group_max: usize::MAX,
     }

@@ -50,6 +50,7 @@ use self::exclusive::{Exclusive, Outcome};
 use self::intake::{Intake, Next, Wait};
 pub(crate) use self::placement::{ActiveClients, MigratingClient, Placement};
 use self::placement::{Migration, SessionState};
+pub(crate) use self::schedule::load::Load;
 use self::schedule::{ExclusiveRetry, Scheduler};
 use self::socket::Socket;
 use self::transaction::Transaction;

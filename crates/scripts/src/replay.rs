@@ -120,7 +120,7 @@ impl Computations {
             return Ok(Replay::default());
         }
         let Some((began_ms, now_ms)) = worked.began_ms.zip(worked.now_ms) else { return Ok(Replay::default()) };
-        if search.is_for_scripts && worked.has_cut_notes() && !replace(&mut search.notes_all_writes, true) {
+        if !search.is_group && worked.has_cut_notes() && !replace(&mut search.notes_all_writes, true) {
             return Err(Setback::More);
         }
         // The notes and the values are in memory once already.

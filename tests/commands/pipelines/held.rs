@@ -102,6 +102,26 @@ fn clients_that_share_a_hold_and_their_keys_lose_no_write() {
 }
 
 #[test]
+fn many_requests_on_busy_keys_lock_them_all_the_same() {
+    let shards = Shards::start(Mode::Static, Flavor::main(), 3);
+    let weft = setup(&shards, "all").start();
+    let (mut client, keys) = (weft.client(), keys(&shards, "k", 3));
+    let increments = |count| Vec::from_iter(keys.iter().cycle().take(count).map(|key| format!("INCR {key}")));
+    let mut total = 0;
+    eventually(PATIENCE, "they share their round trips", || {
+        keys.iter().for_each(|key| shards.lock(key, OWNER, u64::MAX / 2));
+        let waits = statistic(&mut weft.client(), "lock_waits");
+        let sent = send(&mut client, increments(150));
+        eventually(PATIENCE, "the first one waits", || statistic(&mut weft.client(), "lock_waits") > waits);
+        let before = calls(&shards, "srandmember");
+        keys.iter().for_each(|key| shards.unlock(key, OWNER));
+        total += 50;
+        assert_eq!(receive(&mut client, sent).pop(), Some(Reply::Integer(total)));
+        calls(&shards, "srandmember") > before
+    });
+}
+
+#[test]
 fn a_request_whose_hold_is_lost_never_takes_effect_after_a_later_one() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 3);
     let proxy = FaultProxy::start(shards.servers()[0].address());

@@ -372,3 +372,19 @@ fn clients_that_copy_large_values_take_turns() {
     assert_eq!(all_at_once(&weft, CLIENTS, &format!("RENAME {{{here}}}# {{{there}}}#")), vec![Reply::ok(); CLIENTS]);
     assert_eq!(all_at_once(&weft, CLIENTS, &format!("STRLEN {{{there}}}#")), vec![Reply::Integer(4 * MIB as i64); CLIENTS]);
 }
+
+#[test]
+fn a_crowd_of_small_pipelines_stays_within_the_memory() {
+    allow_descriptors();
+    let shards = Shards::fixed(Flavor::main(), 3);
+    let mut weft = limited(&shards);
+    let mut clients = Vec::from_iter((0..1200).map(|_| patient(&weft)));
+    weft.process().pause();
+    for (number, client) in clients.iter_mut().enumerate() {
+        client.send_raw(Vec::from_iter((0..30).flat_map(|key| encode(&format!("SET k{number}-{key} 1")))));
+    }
+    weft.process().resume();
+    for client in &mut clients {
+        assert_eq!([(); 30].map(|()| client.receive()), [(); 30].map(|()| Reply::ok()));
+    }
+}

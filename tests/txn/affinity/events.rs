@@ -132,6 +132,19 @@ fn a_lone_script_has_its_own_events_across_shards_and_wherever_earlier_calls_hav
 }
 
 #[test]
+fn a_script_across_shards_has_its_own_events_however_much_it_writes() {
+    let shards = Shards::fixed_with(Flavor::main(), 2, &EVENTS);
+    let weft = Weft::start(&shards);
+    let mut side = Side::new(weft.client(), weft.client());
+    let [near, far] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+    let script = "redis.call('SET', KEYS[1], string.rep('x', 500000)) return redis.call('INCR', KEYS[2])";
+    side.client.must_int(&["EVAL", script, "2", &near, &far], 1);
+    let mut expected = [format!("{near} set"), format!("{far} incrby")];
+    expected.sort();
+    assert_eq!(side.events(&[&near, &far]), expected);
+}
+
+#[test]
 fn large_values_and_many_writes_have_the_events_of_one_server() {
     let shards = Shards::fixed_with(Flavor::main(), 2, &EVENTS);
     let (weft, plain) = (Weft::start(&shards), Server::start(Flavor::main(), &EVENTS));

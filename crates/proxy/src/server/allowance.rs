@@ -14,6 +14,11 @@ pub(super) fn clients_bytes_max(configured: usize) -> usize {
     wanted.min(memory() / 4)
 }
 
+/// How many bytes the scheduled requests of all workers may take.
+pub(super) fn pipelines_bytes_max() -> usize {
+    clients_bytes_max(0) / 2
+}
+
 /// A warning, if the process has too little memory for the `configured` value of `limits.clients_bytes_max`.
 pub(super) fn clients_bytes_warning(configured: usize) -> Option<String> {
     let used = clients_bytes_max(configured);

@@ -224,6 +224,7 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
         services,
         barrier: Barrier::default(),
         contention: Rc::default(),
+        load: Rc::new(session::Load::new(super::allowance::pipelines_bytes_max() / shared.counts.len())),
         sockets: ClientSockets::new(&clients),
         clients,
         placement: Arc::clone(&shared.placement),

@@ -13,6 +13,7 @@ use weft_txn::Engine;
 use super::closing::Closing;
 use super::placement::{ActiveClients, Placement};
 use super::schedule::contention::Contention;
+use super::schedule::load::Load;
 use crate::barrier::Barrier;
 use crate::blocking::Blocking;
 use crate::clients::Clients;
@@ -45,6 +46,8 @@ pub(crate) struct Context {
     pub(crate) barrier: Barrier,
     /// Which keys pipelines should not lock.
     pub(crate) contention: Rc<Contention>,
+    /// The memory that pipelines take.
+    pub(crate) load: Rc<Load>,
     pub(crate) clients: Clients,
     /// Which worker serves which client.
     pub(crate) placement: Arc<Placement>,

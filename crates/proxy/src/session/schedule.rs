@@ -20,11 +20,12 @@
 //! | `turn` | lets a round wait until the one before it is locked or answered |
 //! | `retry` | makes a unit of direct requests that have met a lock |
 //! | `contention` | which keys are better left unlocked |
-//! | `share` | the memory of jobs that run |
+//! | `share`, `load` | the memory for the replies of jobs that run, and that of all jobs of a worker |
 
 pub(super) mod contention;
 mod held;
 mod job;
+pub(super) mod load;
 mod planned;
 mod retry;
 mod rounds;
@@ -65,7 +66,8 @@ impl Scheduler {
         let pending = Pending { spec, request: request.clone() };
         let job_count = self.schedule.as_ref().map_or(0, |schedule| schedule.len());
         let has_room_for_reply = client.window.writer().flow.room(0, job_count as u32) != Room::None;
-        if !has_room_for_reply || self.weight() >= WEIGHT_MAX || pending.request.bytes().len() > REQUEST_BYTES_MAX {
+        let is_full = self.weight() >= WEIGHT_MAX || client.context.load.is_full();
+        if !has_room_for_reply || is_full || pending.request.bytes().len() > REQUEST_BYTES_MAX {
             return Err((pending, Obstacle::Size));
         }
         let ticket = client.window.next_ticket();

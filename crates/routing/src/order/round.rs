@@ -47,9 +47,10 @@ pub struct RoundPolicy {
     pub is_strict: bool,
     /// A round may begin while earlier ones are under way.
     pub may_lock_ahead: bool,
-    /// A request may run under its lock before an earlier message is sent. No shard's notification would give it away, and no shard would
-    /// keep the lock waiting.
+    /// A request may run under its lock before an earlier message is sent, since no shard would keep that lock waiting.
     pub may_defer_messages: bool,
+    /// A shard sends keyspace notifications for writes. None may then come before the message of an earlier script.
+    pub notifies_writes: bool,
     /// How many requests may share locks.
     pub group_max: usize,
     /// How many scripts on copies may share a commit.
@@ -94,7 +95,7 @@ impl RoundPolicy {
         }
         let is_independent = |Waiting { profile, .. }: &&Waiting<'_>| {
             let meets_earlier = profile.keys.iter().any(|key| is_written.get(key).is_some_and(|is_written| *is_written || profile.writes));
-            profile.names_its_keys() && !meets_earlier && (self.may_defer_messages || !profile.publishes)
+            profile.names_its_keys() && !meets_earlier && !self.must_send_at_once(profile)
         };
         let waiting = &waiting[..waiting.iter().take_while(is_independent).count()];
         if waiting.is_empty() || first.is_message() {
@@ -111,7 +112,7 @@ impl RoundPolicy {
     fn group<'a>(self, requests: &[Waiting<'a>], may_lock: impl Fn(usize) -> bool) -> Vec<Waiting<'a>> {
         let mut group: Vec<Waiting<'a>> = Vec::with_capacity(requests.len());
         let mut components = Components::with_capacity(requests.len());
-        let mut follows_message = false;
+        let mut last_publisher = None;
         let mut has_transaction = false;
         for request in requests {
             let profile = request.profile;
@@ -124,18 +125,25 @@ impl RoundPolicy {
             }
             // A commit releases its locks, so it cannot wait for a message.
             has_transaction |= matches!(profile.unit_kind, UnitKind::TwoPhase(_));
-            let passes_message = follows_message && (has_transaction || !self.may_defer_messages);
+            let passes_message = last_publisher.is_some_and(|publisher| has_transaction || self.must_send_at_once(publisher));
             let delays_first =
                 profile.demand() == Demand::Commit && group.first().is_some_and(|first| first.profile.demand() < Demand::Commit);
             if passes_message || delays_first || depends_on_any(profile, &group) || !can_run_held(profile, components.add(profile)) {
                 break;
             }
             group.push(*request);
-            follows_message |= profile.publishes;
+            if profile.publishes {
+                last_publisher = Some(profile);
+            }
         }
         // Nothing has to stay locked for the last messages.
         while group.pop_if(|last| last.profile.is_message()).is_some() {}
         group
+    }
+
+    /// Whether `profile` has a message that no other request may run beside.
+    fn must_send_at_once(self, profile: &Profile) -> bool {
+        profile.publishes && !self.may_defer_messages || profile.publishes_inside() && self.notifies_writes
     }
 
     /// Whether the requests of `group` would take more rounds as units than locks take round trips.
@@ -284,8 +292,16 @@ mod tests {
         let running = words.matches('!').count();
         let requests =
             profiles.iter().enumerate().map(|(number, profile)| Waiting { number, profile, is_running: number < running, unit_max: None });
-        RoundPolicy { order, is_strict: true, may_lock_ahead: true, may_defer_messages: true, group_max: 64, script_group_max: 64 }
-            .next(&Vec::from_iter(requests), may_lock)
+        RoundPolicy {
+            order,
+            is_strict: true,
+            may_lock_ahead: true,
+            may_defer_messages: true,
+            notifies_writes: false,
+            group_max: 64,
+            script_group_max: 64,
+        }
+        .next(&Vec::from_iter(requests), may_lock)
     }
 
     fn free(units: &[&[usize]]) -> Round {

@@ -16,6 +16,7 @@ use weft_shards::upstream::Upstreams;
 use weft_txn::chain::Link;
 use weft_txn::{Condition, ExecError};
 
+use super::load::Counted;
 use super::planned::{Planned, for_each_key};
 use crate::blocking::wake::{Effect, Writer};
 use crate::errors;
@@ -44,6 +45,7 @@ pub(super) struct Job {
     placement: u64,
     /// The memory that it needs while it runs.
     pub(super) weight: usize,
+    _counted: Counted,
     /// Its reply goes to this entry of the window.
     pub(super) ticket: u64,
     pub(super) window: Rc<Window>,
@@ -85,6 +87,7 @@ impl Job {
             _ => None,
         };
         let profile = Planned { way, plans: &plans, conditions: &conditions, is_exec, call: call.as_deref() }.profile(executor)?;
+        let weight = bytes + (key_count + 1) * KEY_BYTES;
         Some(Self {
             pace_key: pace_key(&plans),
             way,
@@ -96,7 +99,8 @@ impl Job {
             retry: Cell::new(None),
             stage: Cell::new(Stage::Waiting),
             placement: client.context.barrier.placement(),
-            weight: bytes + (key_count + 1) * KEY_BYTES,
+            weight,
+            _counted: client.context.load.count(weight),
             ticket,
             window: Rc::clone(&client.window),
             proto: executor.proto,

@@ -9,7 +9,7 @@ use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use weft_metrics::Counter;
 use weft_routing::order::Jobs;
-use weft_routing::order::profile::UnitKind;
+use weft_routing::order::profile::{Profile, UnitKind};
 use weft_routing::order::retry::{Retry, RetrySteps};
 use weft_routing::order::round::{Round, RoundPolicy, Waiting};
 use weft_settings::config::PipelineOrder;
@@ -19,6 +19,7 @@ use weft_txn::with_lock_time;
 
 use super::contention::Contention;
 use super::job::{Job, Stage};
+use super::load::Counted;
 use super::turn::{Turn, Turns};
 use super::unit::Unit;
 use super::{held, retry};
@@ -222,11 +223,19 @@ impl Schedule {
             order: context.config.pipeline_order,
             is_strict: context.is_strict(),
             may_lock_ahead: Optimization::LockAhead.is_allowed(),
-            may_defer_messages: has_messages && may_defer_messages(&context.services),
+            may_defer_messages: has_messages && context.upstreams.map().ids().all(|shard| context.engine.shards.is_well(shard)),
+            notifies_writes: context.engine.shards.abilities().notifies_writes,
             group_max: context.contention.group_max(now),
             script_group_max: group_backoff::CALLS_MAX,
         };
-        policy.next(&candidates, |number| may_lock(&context.services, &context.contention, &self.jobs[number].job, now))
+        let is_busy = |profile: &Profile| context.contention.is_any_busy(&profile.keys, now);
+        let mut busy = candidates.iter().filter(|candidate| !candidate.is_running && is_busy(candidate.profile));
+        let has_backlog = candidates.len() > BUSY_JOBS_MAX && busy.nth(BUSY_JOBS_MAX).is_some();
+        policy.next(&candidates, |number| {
+            let job = &self.jobs[number].job;
+            let locks_anyway = matches!(job.profile.unit_kind, UnitKind::TwoPhase(_));
+            may_lock(&context.services, job) && (locks_anyway || has_backlog || !is_busy(&job.profile))
+        })
     }
 
     /// The first jobs, as many as may be in flight together.
@@ -300,6 +309,7 @@ struct Runner {
     contention: Rc<Contention>,
     /// Keeps keys on their shards until the round has ended.
     _running: Running,
+    _counted: Counted,
 }
 
 impl Runner {
@@ -310,6 +320,7 @@ impl Runner {
             pace: Rc::clone(client.pace()),
             contention: Rc::clone(&client.context.contention),
             _running: running,
+            _counted: client.context.load.count(ROUND_BYTES),
         })
     }
 
@@ -332,29 +343,29 @@ impl Runner {
     }
 }
 
-/// Whether `job` may join a group: no other job should wait for its shards, or other clients for its keys.
-fn may_lock(services: &Services, contention: &Contention, job: &Job, now: Instant) -> bool {
+/// Whether `job` may join a group: no other job should wait for its shards.
+fn may_lock(services: &Services, job: &Job) -> bool {
     if !Optimization::HeldPipelines.is_allowed() {
         return false;
     }
     let shards = &services.engine.shards;
-    let locks_anyway = matches!(job.profile.unit_kind, UnitKind::TwoPhase(_));
+    let needs_records = matches!(job.profile.unit_kind, UnitKind::TwoPhase(_));
     let are_well = match job.profile.unit_kind.place() {
         Some(place) => shards.is_well(place.shard),
         None => job.places().all(|place| shards.is_well(place.shard)),
     };
-    are_well && (!locks_anyway || shards.may_lock(job.places())) && (locks_anyway || !contention.is_any_busy(&job.profile.keys, now))
-}
-
-/// See [`RoundPolicy::may_defer_messages`].
-fn may_defer_messages(services: &Services) -> bool {
-    let shards = &services.engine.shards;
-    !shards.abilities().notifies_writes && services.upstreams.map().ids().all(|shard| shards.is_well(shard))
+    are_well && (!needs_records || shards.may_lock(job.places()))
 }
 
 /// How many jobs a round is chosen from. That also limits the locks of a connection, and the time for which it keeps the worker and the shards.
 const JOBS_MAX: usize = 192;
 const KEYS_MAX: usize = 1024;
+
+/// The memory of a round's futures and requests, beside that of its jobs.
+const ROUND_BYTES: usize = 16 * 1024;
+
+/// So many waiting jobs with busy keys would each take a round trip, and more would arrive meanwhile. They ask for their locks all the same.
+const BUSY_JOBS_MAX: usize = 12;
 
 /// With more rounds, jobs that come one by one wait for each other, and share their costs.
 const UNORDERED_ROUNDS_MAX: usize = 8;

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use futures::future::{join, join_all};
 use tokio::sync::Notify;
 use tokio::time::{sleep_until, timeout};
+use weft_routing::order::retry::Retry;
 use weft_settings::threshold::Threshold;
 use weft_txn::hold::Hold;
 use weft_txn::hold::shared::Claim;
@@ -54,6 +55,10 @@ impl<'a> Locks<'a> {
             for link in claim.refused() {
                 contention.note_refused(&jobs[chain.portions[link].job].profile.keys, now);
             }
+        }
+        // That job asks for no lock next time, so the connection gets on however busy its key is.
+        if let Some(refused) = jobs.get(count).filter(|job| contention.is_any_busy(&job.profile.keys, now)) {
+            refused.retry(Retry::Together(jobs.len()));
         }
         claimed.retain_mut(|(chain, claim)| {
             chain.truncate(count);
