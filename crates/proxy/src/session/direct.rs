@@ -20,7 +20,7 @@ use std::task::{Context, Poll, ready};
 use smallvec::SmallVec;
 use weft_redis::command::{self, Handling};
 use weft_routing::order::lane::{Destination, Lane};
-use weft_routing::order::route::Obstacle;
+use weft_routing::order::route::{Kind, Obstacle};
 use weft_routing::order::{Jobs, Pipeline};
 use weft_routing::plan::{Pending, Plan};
 use weft_routing::route::{Place, Routed};
@@ -109,9 +109,12 @@ impl Direct {
         Poll::Ready(())
     }
 
-    /// Notes that the request with the number `ticket` has become a job, behind the `earlier` ones.
-    pub(super) fn note_job(&mut self, ticket: u64, earlier: Jobs) {
+    /// Notes that the request of this `kind` with the number `ticket` has become a job, behind the `earlier` ones.
+    pub(super) fn note_job(&mut self, ticket: u64, kind: Kind, earlier: Jobs) {
         self.lane.close();
+        if kind != Kind::Plain {
+            self.lane.note_other();
+        }
         if earlier == Jobs::None {
             self.backoff.start(ticket);
         }

@@ -123,7 +123,7 @@ impl Session {
             },
             Route::Scheduled => match self.scheduler.submit(&mut self.client, &mut self.transaction, plan) {
                 Ok(ticket) => {
-                    self.direct.note_job(ticket, situation.pipeline.jobs);
+                    self.direct.note_job(ticket, kind, situation.pipeline.jobs);
                     Dispatched::Started
                 }
                 Err((pending, obstacle)) => self.exclusive_or_wait(pending, obstacle),

@@ -54,6 +54,11 @@ impl Lane {
         self.open = Open::None;
     }
 
+    /// Notes a request that has become a job without asking to enter, because it is no plain command.
+    pub fn note_other(&mut self) {
+        self.is_mixed = true;
+    }
+
     /// Notes a request for `destination`. Returns whether it may be sent.
     #[inline]
     pub fn enter(&mut self, destination: Destination, pipeline: Pipeline) -> bool {
