@@ -10,8 +10,7 @@ fn its_headline_is_of_one_run() {
     let seconds = record.0["settings"]["seconds"].as_f64().unwrap();
     assert!(seconds >= 2.0, "rounds of {seconds} s are too short for the headline");
     let titles = ["GET", "SET", "script of one key", "MGET on three shards", "transfer in MULTI"];
-    let rows =
-        titles.map(|title| line(title, ["direct", "twemproxy", "transactions"].map(|column| record.thousands(title, false, column))));
+    let rows = titles.map(|title| line(title, ["direct", "twemproxy", "all"].map(|column| record.thousands(title, false, column))));
     let intro = "Thousands of requests per second from 48 clients that wait for each reply:";
     let rates = table(intro, &line("", ["One Redis", "twemproxy", "weft"]), rows);
     must_show("headline", &format!("{rates}\n{}, by `make bench ARGS=one-connection`.\n", record.measured()));
@@ -72,11 +71,11 @@ fn its_sidecars_are_those_on_record() {
 #[test]
 fn its_rates_of_one_connection_are_those_on_record() {
     let record = Record::read("one-connection");
-    let columns = ["direct", "twemproxy", "envoy", "transactions", "all", "none"];
+    let columns = ["direct", "twemproxy", "envoy", "all", "none"];
     let titles =
         record.rows().filter(|row| row["column"] == "direct" && row["is_pipelined"] == true).map(|row| row["title"].as_str().unwrap());
     let rows = titles.map(|title| line(title, columns.map(|column| record.thousands(title, true, column))));
-    let head = line("thousands per second", ["one server", "twemproxy", "Envoy", "`transactions`", "`all`", "`none`"]);
+    let head = line("thousands per second", ["one server", "twemproxy", "Envoy", "`all`, the default", "`none`"]);
     must_show("one connection", &table(&record.origin("bench ARGS='one-connection "), &head, rows));
 }
 

@@ -46,8 +46,8 @@ impl Kind {
 
 /// The works for the optimization called `name`.
 pub(super) fn suiting(name: &str) -> Vec<Work> {
-    let gets = || work("GET, pipelines of 16", &[&[Get(A)]], Draw::TwoShards).pipelined(16);
-    let sets = || work("SET, pipelines of 16", &[&[Set(A)]], Draw::TwoShards).pipelined(16);
+    let gets = || work("GET, pipelines of 16", &[&[Get(A)]], Draw::TwoShards).pipelined(16).ordered("none");
+    let sets = || work("SET, pipelines of 16", &[&[Set(A)]], Draw::TwoShards).pipelined(16).ordered("none");
     let hot_pair = || work("transfer between the same two keys", TRANSFER, Draw::HotPair);
     let many = |title, count| {
         let steps: Vec<Step> = [Multi].into_iter().chain((0..count).map(Set)).chain([Exec]).collect();
@@ -88,7 +88,7 @@ pub(super) fn suiting(name: &str) -> Vec<Work> {
         }
         "repeats_together" => {
             let sets = work("pipelines of 64 SETs on 200 keys, beside transactions, 1 ms away", &[&[Set(A)]], Draw::FewKeys);
-            vec![sets.pipelined(64).beside(80, TWO_SETS).through(2, 8).distant()]
+            vec![sets.pipelined(64).ordered("none").beside(80, TWO_SETS).through(2, 8).distant()]
         }
         "convoys" => {
             let sets = |title| work(title, &[&[Set(A)]], Draw::HotKey).longest_wait();
