@@ -55,7 +55,7 @@ pub(crate) struct Subject {
 enum Work {
     /// A part of weft by itself; the argument is the number of operations.
     Alone(fn(u64) -> anyhow::Result<()>),
-    /// A row of [`crate::workload::WORKLOADS`], run by one client through a whole weft that keeps no order.
+    /// A row of [`crate::workload::WORKLOADS`], run by one client through a whole weft. Its pipelines keep no order.
     Served(&'static str, Mode),
     /// Other traffic through a whole weft on static shards, with these lines in its configuration.
     Traffic(Traffic, &'static str),

@@ -46,8 +46,10 @@ pub(super) struct Run {
 
 /// Counts `operations` of `workload`.
 pub(super) fn total(workload: &str, mode: Mode, operations: u64, callgrind: &Callgrind, path: &Path) -> anyhow::Result<Run> {
-    let operation = Workload::named(workload).context("no such workload")?.operation();
-    run(mode, UNORDERED, callgrind, path, |stage| {
+    let workload = Workload::named(workload).context("no such workload")?;
+    let operation = workload.operation();
+    let settings = if workload.pipeline > 1 { UNORDERED } else { "" };
+    run(mode, settings, callgrind, path, |stage| {
         let placement = Placement::learn(&mut stage.direct, KEYS)?;
         stage.load(&operation, &placement, operations)?;
         records::wait_until_deleted(&mut stage.direct)

@@ -34,13 +34,13 @@ fn order_has_a_price_only_for_requests_in_flight_together() {
 }
 
 #[test]
-fn a_pipeline_of_two_commands_or_of_one_tag_takes_no_locks() {
+fn a_pipeline_of_reads_or_of_one_tag_takes_no_locks() {
     let spread = "GET page:$; GET user:$; GET item:$; EVALSHA abc 1 rate:$; lua INCR rate:$";
     let with_locks = cpu(&paced(spread, 3));
-    for commands in ["GET page:$; GET user:$", &spread.replace(':', ":{shop}:")] {
-        let report = paced(commands, 3);
+    let of_one_tag = paced(&spread.replace(':', ":{shop}:"), 3);
+    assert!(!of_one_tag["config"].to_string().contains("pipeline_order"), "{of_one_tag}");
+    for report in [paced("GET page:$; GET user:$", 3), of_one_tag] {
         assert!(cpu(&report) < with_locks, "{report}");
-        assert!(!report["config"].to_string().contains("pipeline_order"), "{report}");
     }
 }
 
