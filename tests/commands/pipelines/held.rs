@@ -109,13 +109,15 @@ fn many_requests_on_busy_keys_lock_them_all_the_same() {
     let increments = |count| Vec::from_iter(keys.iter().cycle().take(count).map(|key| format!("INCR {key}")));
     let mut total = 0;
     eventually(PATIENCE, "they share their round trips", || {
+        // After this, the first request of the next pipeline asks for its lock too.
+        pipeline(&mut client, increments(30));
         keys.iter().for_each(|key| shards.lock(key, OWNER, u64::MAX / 2));
         let waits = statistic(&mut weft.client(), "lock_waits");
         let sent = send(&mut client, increments(150));
         eventually(PATIENCE, "the first one waits", || statistic(&mut weft.client(), "lock_waits") > waits);
         let before = calls(&shards, "srandmember");
         keys.iter().for_each(|key| shards.unlock(key, OWNER));
-        total += 50;
+        total += 60;
         assert_eq!(receive(&mut client, sent).pop(), Some(Reply::Integer(total)));
         calls(&shards, "srandmember") > before
     });

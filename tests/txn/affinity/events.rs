@@ -157,7 +157,7 @@ fn large_values_and_many_writes_have_the_events_of_one_server() {
         many("HSET {t}hash a-long-field-# #"),
         many("XADD {t}stream 1-* a-long-field-# #"),
         vec![format!("SET {{t}}text {} EX 1000", "x".repeat(100_000))],
-        vec![format!("SET {{t}}text {} EX 1000", "y".repeat(3_000_000))],
+        vec![format!("SET {{t}}huge {} EX 1000", "y".repeat(3_000_000))],
         few("LPOP {t}list|EXPIRE {t}list 2000|HINCRBY {t}hash f 1|XADD {t}stream MAXLEN 900 2-* f v|APPEND {t}text y|PERSIST {t}text"),
         few("DEL {t}list|SADD {t}list a|SET {t}hash 1|INCR {t}hash|RENAME {t}text {t}stream"),
     ] {
