@@ -121,6 +121,8 @@ fn a_later_write_does_not_overtake_a_message() {
             format!("MULTI; PUBLISH news ready; EXEC; SET {flag} 1"),
             format!("EVAL {TELL} 1 {{{flag}}}near; SET {flag} 1"),
             format!("EVAL {TELL} 1 {far}; SET {flag} 1"),
+            format!("MULTI; INCR {far}; EXEC; PUBLISH news ready; MULTI; SET {flag} 1; EXEC"),
+            format!("INCR {far}; PUBLISH news ready; SET {flag} 1"),
         ] {
             pipeline(&mut client, vec![request.clone(); 10]);
             let texts = Vec::from_iter((0..20).map(|_| subscriber.receive().items().unwrap()[2].text().unwrap()));

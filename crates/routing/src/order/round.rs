@@ -49,7 +49,7 @@ pub struct RoundPolicy {
     pub may_lock_ahead: bool,
     /// A request may run under its lock before an earlier message is sent, since no shard would keep that lock waiting.
     pub may_defer_messages: bool,
-    /// A shard sends keyspace notifications for writes. None may then come before the message of an earlier script.
+    /// A shard sends keyspace notifications for writes. None may then come before an earlier message.
     pub notifies_writes: bool,
     /// How many requests may share locks.
     pub group_max: usize,
@@ -143,7 +143,7 @@ impl RoundPolicy {
 
     /// Whether `profile` has a message that no other request may run beside.
     fn must_send_at_once(self, profile: &Profile) -> bool {
-        profile.publishes && !self.may_defer_messages || profile.publishes_inside() && self.notifies_writes
+        profile.publishes && (!self.may_defer_messages || self.notifies_writes)
     }
 
     /// Whether the requests of `group` would take more rounds as units than locks take round trips.
