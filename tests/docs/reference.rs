@@ -77,12 +77,10 @@ fn it_has_every_problem() {
 
 #[test]
 fn it_has_every_metric() {
-    let mut rows = BTreeSet::from_iter(all_metrics().split("# HELP ").skip(1).map(metric));
+    let rows = BTreeSet::from_iter(all_metrics().split("# HELP ").skip(1).map(metric));
     for name in read("crates/proxy/src/server/admin/exposition.rs").split('"').filter(|literal| literal.starts_with("weft_")) {
         assert!(rows.iter().any(|row| row.starts_with(&format!("| `{name}` |"))), "all_metrics() must do what makes {name} appear");
     }
-    // It exists only for old dashboards: `docs/reference/older-versions.md`.
-    rows.retain(|row| !row.contains("weft_watches_tracked_total"));
     let rows = String::from_iter(rows);
     must_show("metrics", &format!("| Metric | Type | Labels | Meaning |\n|---|---|---|---|\n{rows}"));
 }

@@ -37,7 +37,7 @@ fn exec(client: &mut Client, commands: &[&str]) -> Reply {
 fn writes_reach_the_server_of_their_slot() {
     before_each(|imitation| {
         for mode in ["atomic", "split"] {
-            let forced = imitation.weft().env("WEFT_WAYS", "groups=on,bundles=on,last_agent=on,tracked_reads=on");
+            let forced = imitation.weft().env("WEFT_WAYS", "groups=on,bundles=on");
             let (weft, keys) = (forced.set("transactions.multi_key", mode).start(), keys(100));
             let mut client = weft.client();
             client.send_raw(Vec::from_iter(keys.iter().flat_map(|key| [encode(&["SET", key, "1"]), encode(&["INCR", key])].concat())));

@@ -4,7 +4,6 @@
 //! use. So a command that is suspended, or whose machine is gone, counts as stopped although the server still lists its connection.
 //! A reshard also reports its progress in that name.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};
 
 use futures::future::join_all;
@@ -120,17 +119,14 @@ pub(super) async fn behind_seal(config: &Config, error: &anyhow::Error) -> Optio
 async fn reshard_status(register: &Register) -> Result<JobStatus, AskError> {
     let layout = register.layout();
     let mut server = register.connect(layout.decider()).await?;
-    let first = list(&mut server).await?;
-    if let Some(status) = running_reshard(&first) {
+    if let Some(status) = running_reshard(&list(&mut server).await?) {
         return Ok(status);
     }
     sleep(RECONNECT_TIME_MAX).await;
-    let second = list(&mut server).await?;
-    if let Some(status) = running_reshard(&second) {
+    if let Some(status) = running_reshard(&list(&mut server).await?) {
         return Ok(status);
     }
-    let has_older_mover = polling(&first).intersection(&polling(&second)).any(|process| *process != register.name());
-    let is_running = has_older_mover || Register::has_newer(&layout, &mut server).await?;
+    let is_running = Register::has_newer(&layout, &mut server).await?;
     let stopped = (!is_running).then(|| problems::RESHARD_STOPPED.found("a reshard is under way, and no `weft reshard` works at it"));
     Ok(JobStatus { stopped, percent: None })
 }
@@ -173,14 +169,6 @@ async fn has_restore(server: &mut MultiplexedConnection) -> RedisResult<bool> {
 /// The clients in `list`, a reply to CLIENT LIST, that have sent a command of late or wait for a reply.
 fn active(list: &str) -> impl Iterator<Item = Client<'_>> {
     list.lines().map(Client).filter(|client| client.idle() < SILENCE_MAX || client.field("flags").contains('b'))
-}
-
-/// The processes in `list` that may be a `weft reshard` of version 0.6 or earlier. Its connections are named like those of a proxy,
-/// but a proxy does not keep sending these commands.
-fn polling(list: &str) -> BTreeSet<&str> {
-    let polls = |client: &Client| ["time", "client|list"].contains(&client.field("cmd")) && client.idle() < RECONNECT_TIME_MAX;
-    let names = list.lines().map(Client).filter(polls).map(|client| client.field("name"));
-    names.filter(|name| name.starts_with(Register::NAME_PREFIX)).collect()
 }
 
 /// A running command sends something twice a second.

@@ -292,10 +292,9 @@ impl Snapshot {
         Counter::ALL.iter().filter_map(|&counter| counter.error_code().map(|code| (code, self[counter]))).filter(|&(_, count)| count > 0)
     }
 
-    /// The metric, labels and value of each counter, including the retired ones. Rows of one metric are adjacent.
+    /// The metric, labels and value of each counter. Rows of one metric are adjacent.
     pub fn rows(&self) -> Vec<(&'static str, &'static str, u64)> {
         let mut rows = Vec::from_iter(Counter::ALL.iter().map(|&counter| (counter.metric(), counter.labels(), self[counter])));
-        rows.extend(RETIRED.iter().map(|&(metric, labels)| (metric, labels, 0)));
         rows.sort_by_key(|&(metric, ..)| metric);
         rows
     }
@@ -553,23 +552,6 @@ counters! {
     /// Any other code: of a module, of a user's script, of a server newer than this list.
     ErrorOther = "weft_errors_total" r#"code="OTHER""#;
 }
-
-/// The metrics and labels that only earlier versions count. They still show as 0, because dashboards may ask for them.
-const RETIRED: &[(&str, &str)] = &[
-    ("weft_watches_tracked_total", ""),
-    ("weft_ways_total", r#"way="tracked_read""#),
-    ("weft_ways_total", r#"way="corking""#),
-    ("weft_ways_total", r#"way="computed_pipeline""#),
-    ("weft_ways_total", r#"way="early_release""#),
-    ("weft_ways_total", r#"way="short_life""#),
-    ("weft_ways_total", r#"way="ordered_first""#),
-    ("weft_ways_total", r#"way="early_reply""#),
-    ("weft_ways_total", r#"way="prepare_plain""#),
-    ("weft_ways_total", r#"way="prepare_last_agent""#),
-    ("weft_ways_total", r#"way="commit_plain""#),
-    ("weft_ways_total", r#"way="commit_adopted""#),
-    ("weft_ways_total", r#"way="commit_with_prepare""#),
-];
 
 impl Counter {
     /// The counter of error replies that begin with the code in `text`.

@@ -351,8 +351,6 @@ section! {
         /// Leased connections (native batches, users' scripts) of one worker to one shard. Those of clients that watch keys do not count.
         // Far above what transactions hold at once, far below a server's maxclients of 10000 with many workers.
         leased_connections_max: usize = 64, from leased_connections_max in 1..=10_000;
-        /// Has no effect. Files of earlier versions set it.
-        track_locks_from: usize = 64, from track_locks_from in 0..=1_000_000;
         /// Bytes of requests that wait to be sent on one connection. Above it, sessions wait.
         // Enough for one batch of large values. A shard that falls further behind must slow its clients down.
         pending_bytes_max: usize = 64 * MIB, from pending_bytes_max in 64 * KIB..=4096 * MIB;
@@ -389,8 +387,6 @@ section! {
         /// How long a client that watches a key goes first before others that contend for it; zero switches that off.
         // A loop of WATCH, reads and EXEC takes a few milliseconds. A client that pauses in between delays others by no more than this.
         watch_turn: Duration = Duration::from_millis(50), from watch_turn_ms in 0..=60_000;
-        /// Has no effect. Files of earlier versions set it.
-        track_watches_from: usize = 8, from track_watches_from in 0..=1_000_000;
         /// Run cross-shard transactions although a shard's `allkeys-*` policy may evict their records and locks.
         // If the server evicts a record or lock, a committed transaction may be undone in part. So this needs an explicit setting.
         allow_eviction: bool = false, from allow_eviction in ..;

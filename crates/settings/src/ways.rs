@@ -103,8 +103,7 @@ pub fn force(text: &str) -> Result<(), &str> {
 fn parse(text: &str) -> Result<(u32, u32), &str> {
     text.split(',').filter(|entry| !entry.is_empty()).try_fold((0, 0), |(on, off), entry| {
         let (name, setting) = entry.split_once('=').ok_or(entry)?;
-        let known = Optimization::ALL.iter().find(|known| known.name() == name);
-        let bit = known.map(|known| known.bit()).or(RETIRED.contains(&name).then_some(0)).ok_or(entry)?;
+        let bit = Optimization::ALL.iter().find(|known| known.name() == name).ok_or(entry)?.bit();
         match setting {
             "on" => Ok((on | bit, off)),
             "off" => Ok((on, off | bit)),
@@ -112,19 +111,6 @@ fn parse(text: &str) -> Result<(u32, u32), &str> {
         }
     })
 }
-
-/// Optimizations of earlier versions. Their switches are accepted, and do nothing.
-const RETIRED: &[&str] = &[
-    "last_agent",
-    "adoption",
-    "early_replies",
-    "scriptless",
-    "corking",
-    "computed_pipelines",
-    "ordered_first",
-    "tracked_reads",
-    "early_release",
-];
 
 static ON: AtomicU32 = AtomicU32::new(0);
 static OFF: AtomicU32 = AtomicU32::new(0);
@@ -137,7 +123,6 @@ mod tests {
     fn a_list_names_optimizations_and_their_settings() {
         assert_eq!(parse(""), Ok((0, 0)));
         assert_eq!(parse("groups=on,gate=off"), Ok((Optimization::Groups.bit(), Optimization::LockSet.bit())));
-        assert_eq!(parse("last_agent=on,adoption=off,tracked_reads=on,ordered_first=off,early_release=on"), Ok((0, 0)));
         for wrong in ["groups", "groups=yes", "turbo=on"] {
             assert_eq!(parse(&format!("gate=off,{wrong}")), Err(wrong));
         }

@@ -186,7 +186,7 @@ fn a_reshard_goes_on_at_the_replica_that_replaces_its_source() {
 #[test]
 fn no_reshard_begins_while_a_weft_that_knows_no_layout_is_connected() {
     let shards = Shards::fixed(Flavor::main(), 2);
-    let mut first_release = shards.servers()[0].client();
-    first_release.must_ok("CLIENT SETNAME weft");
-    Operator::of(&shards).must_fail("reshard --remove s1", "cannot follow keys that move; upgrade it first");
+    let mut unaware = shards.servers()[0].client();
+    unaware.must_ok("CLIENT SETNAME weft-id:2000000000000");
+    Operator::of(&shards).must_fail("reshard --remove s1", "cannot follow keys that move; stop it first");
 }

@@ -218,25 +218,9 @@ impl Proxy {
             let (name, count) = line.strip_prefix("weft_ways_total{way=\"")?.split_once("\"} ")?;
             Some((name.to_owned(), count.parse().ok()?))
         };
-        self.metrics().lines().filter_map(way).filter(|(name, _)| !RETIRED_WAYS.contains(&name.as_str())).collect()
+        self.metrics().lines().filter_map(way).collect()
     }
 }
-
-/// These ways are gone. Their counters stay at zero, for dashboards.
-const RETIRED_WAYS: &[&str] = &[
-    "prepare_last_agent",
-    "commit_with_prepare",
-    "commit_adopted",
-    "early_reply",
-    "prepare_plain",
-    "commit_plain",
-    "short_life",
-    "corking",
-    "computed_pipeline",
-    "ordered_first",
-    "tracked_read",
-    "early_release",
-];
 
 /// `lock_wait_timeout_ms`, `patience_ms` and `reply_timeout_ms` of all wefts in `world`.
 pub(crate) fn time_outs(world: &World) -> [u64; 3] {

@@ -317,7 +317,7 @@ fn transfers_through_two_proxies_lose_no_money() {
 #[test]
 fn a_flush_that_leaves_its_keys_alone_breaks_no_watch_of_a_busy_worker() {
     let shards = Shards::fixed(Flavor::main(), 2);
-    let weft = Weft::setup(&shards).set("workers", 1).set("transactions.track_watches_from", 1).start();
+    let weft = Weft::setup(&shards).set("workers", 1).start();
     let ([a, b], mut client, mut other) = ([0, 1].map(|shard| shards.key_on(shard, "own")), weft.client(), weft.client());
     other.must_ok("SELECT 1");
     for round in 1..=20 {

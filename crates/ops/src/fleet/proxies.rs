@@ -29,10 +29,10 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Fails if it is of a proxy that does not know all formats of the layout. That one would write keys where they no longer belong.
-    pub(crate) fn ensure_recent(&self) -> Result<()> {
+    /// Fails if it is of a proxy that follows no layout, as one in front of a plain cluster. That would write keys where they no longer belong.
+    pub(crate) fn ensure_follows_layout(&self) -> Result<()> {
         let refusal =
-            || Lasting(format!("the weft at {} is of a version that cannot follow keys that move; upgrade it first", self.address));
+            || Lasting(format!("the weft at {} follows no stored layout, so it cannot follow keys that move; stop it first", self.address));
         ensure!(self.process.as_ref().is_none_or(|process| process.starts_with(Register::NAME_PREFIX)), refusal());
         Ok(())
     }
@@ -73,7 +73,7 @@ async fn others(fleet: &Fleet, shard: &str) -> Result<Vec<(String, Connection)>>
     let (own, mut others) = (fleet.register.name(), Vec::new());
     for connection in connections(&mut fleet.control(shard).await?).await? {
         let Some(process) = connection.process.clone().filter(|process| process != own) else { continue };
-        connection.ensure_recent()?;
+        connection.ensure_follows_layout()?;
         let has_same_file = process.rsplit('-').next() == own.rsplit('-').next();
         ensure!(
             has_same_file || fleet.layout().rules_epoch.is_some(),

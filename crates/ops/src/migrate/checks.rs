@@ -72,8 +72,8 @@ pub(super) async fn before_switch(fleet: &Fleet, terms: &Terms) -> Result<()> {
     proxies::all(fleet).await?;
     let layout = fleet.layout();
     let mut standby = fleet.connect(&migration(&layout)?.standby, NAME).await?;
-    // Before a cluster, such a weft reads no layout.
-    proxies::at(&mut standby).await?.iter().flatten().try_for_each(Connection::ensure_recent)?;
+    // A weft that was started in front of the target cluster reads no layout.
+    proxies::at(&mut standby).await?.iter().flatten().try_for_each(Connection::ensure_follows_layout)?;
     let writers = fleet.writers(!terms.accepts("writers")).await?.into_iter();
     let writers = writers.map(|finding| Finding {
         severity: Fatal,

@@ -46,8 +46,7 @@ fn the_sample_shows_every_key_and_no_other() {
     {
         let message = error_of(&section.replace('?', "no_such_key_in_any_section"));
         let (_, known) = message.split_once("known here: ").unwrap();
-        // These two have no effect, and are accepted only because older files set them.
-        for key in known.split(", ").filter(|key| !["track_locks_from", "track_watches_from"].contains(key)) {
+        for key in known.split(", ") {
             assert!(SAMPLE.contains(&format!("{key}:")), "proxy.yaml does not show `{key}` of {section}");
         }
     }

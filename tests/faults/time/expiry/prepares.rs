@@ -251,6 +251,5 @@ fn every_key_of_xx_is_checked_in_the_order_of_the_conditions_and_fields_that_exp
             // The next transaction would otherwise meet locks that are about to go.
             eventually(PATIENCE, "no lock is left", || shards.internal_keys().iter().all(|(_, name)| kind(name) == 't'));
         }
-        assert_eq!(admin.metric("weft_ways_total{way=\"short_life\"}"), 0.0);
     }
 }

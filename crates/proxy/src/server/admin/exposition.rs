@@ -286,7 +286,6 @@ fn help(metric: &str) -> &'static str {
         "weft_locks_orphaned_total" => "Locks without a record that were taken away.",
         "weft_watch_aborts_total" => "EXECs that answered nil because a watched key had changed.",
         "weft_watches_lost_total" => "EXECs that answered nil because their watch was lost with its connection, server or slot.",
-        "weft_watches_tracked_total" => "Always 0: WATCH loops share no connection.",
         "weft_ways_total" => "How often each way to prepare, commit or watch was taken, and each optimization.",
         "weft_lock_waits_total" => "Waits for a lock. A command counts again each time that it finds the key still locked.",
         "weft_lane_waits_total" => "Transactions that waited for a group commit with others on the same shards.",

@@ -63,7 +63,7 @@ pub struct Register {
 }
 
 impl Register {
-    /// How the names of proxies begin that know all formats of the layout.
+    /// How the names of proxies begin that follow the layout.
     pub const NAME_PREFIX: &str = "weft-v2r";
 
     /// Ends the name with which a proxy reports, while it does not reach the standby of a migration.

@@ -236,7 +236,6 @@ const WEFT_COUNTERS: &[(&str, &[Counter])] = &[
     ("locks_orphaned", &[Counter::LocksOrphaned]),
     ("watch_aborts", &[Counter::WatchAborts]),
     ("watches_lost", &[Counter::WatchesLost]),
-    ("watches_tracked", &[]),
     ("lock_waits", &[Counter::LockWaits]),
     ("lane_waits", &[Counter::GroupCommitWaits]),
     ("lock_timeouts", &[Counter::LockTimeouts]),
