@@ -77,7 +77,7 @@ const PURE: &[&str] = &[
 /// The layers inside a crate or a module, lowest first. Each may import only those before it. A file belongs to the longest path that
 /// leads to it. Between crates, the compiler enforces the layers.
 const LAYERS: &[(&str, &str)] = &[
-    ("crates/redis/src/", "slot glob invisible resp dump command acl"),
+    ("crates/redis/src/", "slot glob invisible client_list resp dump command acl"),
     ("crates/settings/src/", "calendar encoding platform affinity node_addr ring ways threshold tls config"),
     ("crates/routing/src/", "digest primary_term slot_map route plan order"),
     ("crates/shards/src/", "transport topology upstream sampler"),

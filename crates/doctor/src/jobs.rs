@@ -10,6 +10,7 @@ use futures::future::join_all;
 use redis::RedisResult;
 use redis::aio::MultiplexedConnection;
 use tokio::time::sleep;
+use weft_redis::client_list::{Client, clients};
 use weft_redis::slot::Slot;
 use weft_routing::slot_map::Mode;
 use weft_settings::config::Config;
@@ -17,7 +18,7 @@ use weft_settings::node_addr::NodeAddr;
 use weft_shards::topology::layout::{KEY, Layout, SEAL};
 use weft_shards::topology::{AskError, Register, Topology, Unfit, UnfitShards, introduce};
 
-use super::writers::{Client, list};
+use super::writers::list;
 use super::{Finding, problems};
 
 /// The name of the connection that a running `weft reshard` keeps to the deciding shard. It ends with the `percent` that are done.
@@ -168,7 +169,10 @@ async fn has_restore(server: &mut MultiplexedConnection) -> RedisResult<bool> {
 
 /// The clients in `list`, a reply to CLIENT LIST, that have sent a command of late or wait for a reply.
 fn active(list: &str) -> impl Iterator<Item = Client<'_>> {
-    list.lines().map(Client).filter(|client| client.idle() < SILENCE_MAX || client.field("flags").contains('b'))
+    clients(list).filter(|client| {
+        let idle = Duration::from_secs(client.field("idle").parse().unwrap_or(0));
+        idle < SILENCE_MAX || client.field("flags").contains('b')
+    })
 }
 
 /// A running command sends something twice a second.

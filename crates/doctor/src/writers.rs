@@ -11,6 +11,7 @@ use std::time::Duration;
 use redis::aio::MultiplexedConnection;
 use redis::{RedisResult, Value};
 use tokio::time::sleep;
+use weft_redis::client_list::{Client, clients};
 use weft_redis::command::{self, CommandSpec};
 use weft_settings::config::UpstreamConfig;
 use weft_settings::node_addr::NodeAddr;
@@ -18,44 +19,29 @@ use weft_shards::topology::{AskError, introduce};
 
 use super::{Finding, problems};
 
-/// A line of CLIENT LIST.
-#[derive(Clone, Copy)]
-pub(super) struct Client<'a>(pub(super) &'a str);
+/// Whether `client` is neither a weft nor a sentinel, nor another server that replicates or hands a slot over.
+fn is_foreign(client: Client<'_>) -> bool {
+    !matches!(client.field("name").split('-').next(), Some("weft" | "sentinel"))
+        && client.field("lib-name") != "weft"
+        && !client.field("flags").contains(['M', 'S', 'I', 'i', 'g'])
+}
 
-impl<'a> Client<'a> {
-    pub(super) fn field(self, name: &str) -> &'a str {
-        self.0.split(' ').find_map(|field| field.strip_prefix(name)?.strip_prefix('=')).unwrap_or_default()
-    }
+fn may_hide_writes(client: Client<'_>) -> bool {
+    ["eval", "evalsha", "fcall", "exec"].contains(&client.field("cmd")) || client.field("flags").contains('x')
+}
 
-    /// How long it has sent nothing, in whole seconds.
-    pub(super) fn idle(self) -> Duration {
-        Duration::from_secs(self.field("idle").parse().unwrap_or(0))
-    }
-
-    /// Whether it is neither a weft nor a sentinel, nor another server that replicates or hands a slot over.
-    fn is_foreign(self) -> bool {
-        !matches!(self.field("name").split('-').next(), Some("weft" | "sentinel"))
-            && self.field("lib-name") != "weft"
-            && !self.field("flags").contains(['M', 'S', 'I', 'i', 'g'])
-    }
-
-    fn may_hide_writes(self) -> bool {
-        ["eval", "evalsha", "fcall", "exec"].contains(&self.field("cmd")) || self.field("flags").contains('x')
-    }
-
-    /// weft's control plane probes a server with a script, on a connection without a name. Redis 7.0 does not list a client's library.
-    fn may_be_probe(self) -> bool {
-        ["eval", "evalsha"].contains(&self.field("cmd")) && self.field("name").is_empty() && !self.0.contains(" lib-name=")
-    }
+/// weft's control plane probes a server with a script, on a connection without a name. Redis 7.0 does not list a client's library.
+fn may_be_probe(client: Client<'_>) -> bool {
+    ["eval", "evalsha"].contains(&client.field("cmd")) && client.field("name").is_empty() && client.get("lib-name").is_none()
 }
 
 fn foreign(list: &str) -> impl Iterator<Item = Client<'_>> {
-    list.lines().map(Client).filter(|client| client.is_foreign())
+    clients(list).filter(|client| is_foreign(*client))
 }
 
 /// The addresses in `list`, a reply to CLIENT LIST, from which a write that bypassed weft has probably come.
 pub fn writers(list: &str) -> BTreeSet<&str> {
-    let writes = |client: &Client| client.may_hide_writes() || is_known_write(client.field("cmd")) != Some(false);
+    let writes = |client: &Client| may_hide_writes(*client) || is_known_write(client.field("cmd")) != Some(false);
     foreign(list).filter(writes).map(|client| client.field("addr")).collect()
 }
 
@@ -72,7 +58,7 @@ pub async fn writers_at(upstream: &UpstreamConfig, address: &NodeAddr, samples: 
 /// The clients whose last command at `server` may have written.
 pub(super) async fn other_writers(server: &mut MultiplexedConnection) -> RedisResult<Option<Finding>> {
     let first = list(server).await?;
-    let (probes, others): (Vec<_>, Vec<_>) = foreign(&first).partition(|client| client.may_be_probe());
+    let (probes, others): (Vec<_>, Vec<_>) = foreign(&first).partition(|client| may_be_probe(*client));
     let mut commands = Commands::default();
     let mut found = commands.writers(others, server).await;
     if found.is_empty() && !probes.is_empty() {
@@ -114,7 +100,7 @@ impl Commands {
     async fn writers(&mut self, clients: Vec<Client<'_>>, server: &mut MultiplexedConnection) -> BTreeSet<String> {
         let mut addresses = BTreeSet::new();
         for client in clients {
-            if client.may_hide_writes() || self.writes(client.field("cmd"), server).await {
+            if may_hide_writes(client) || self.writes(client.field("cmd"), server).await {
                 addresses.insert(client.field("addr").to_owned());
             }
         }

@@ -7,9 +7,11 @@
 //! | [`acl`] | the rules of users, and what they allow |
 //! | [`dump`] | the formats of DUMP and of RDB files |
 //! | [`slot`], [`glob`] | hash slots, and the patterns of KEYS |
+//! | [`client_list`] | the lines of CLIENT LIST |
 //! | [`invisible`] | the characters that mislead in ACL files and passwords |
 
 pub mod acl;
+pub mod client_list;
 pub mod command;
 pub mod dump;
 pub mod glob;

@@ -9,12 +9,13 @@ use redis::RedisResult;
 use redis::aio::MultiplexedConnection;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
+use weft_redis::client_list::clients;
 use weft_redis::command;
 use weft_settings::config::UpstreamConfig;
 use weft_settings::node_addr::NodeAddr;
 use weft_shards::transport::dial;
 
-use super::{Client, Commands, list};
+use super::{Commands, is_foreign, list};
 
 /// The addresses from which `server`, at `address`, gets writes that are no weft's.
 pub(super) async fn writers(
@@ -25,7 +26,7 @@ pub(super) async fn writers(
     let (before, mut feed) = (list(server).await?, Vec::new());
     let _ = timeout(DURATION, monitor(upstream, address, &mut feed)).await;
     let (lists, feed) = (before + &list(server).await?, String::from_utf8_lossy(&feed));
-    let mut own = BTreeSet::from_iter(lists.lines().map(Client).filter(|client| !client.is_foreign()).map(|client| client.field("addr")));
+    let mut own = BTreeSet::from_iter(clients(&lists).filter(|client| !is_foreign(*client)).map(|client| client.field("addr")));
     let (mut sent, mut caller) = (BTreeSet::new(), "");
     for (from, words) in feed.split_inclusive('\n').filter_map(parse) {
         // The commands of a script follow its call.

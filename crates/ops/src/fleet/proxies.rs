@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use redis::aio::MultiplexedConnection;
 use tokio::time::{Instant, sleep};
+use weft_redis::client_list::{Client, clients};
 use weft_shards::topology::Register;
 use weft_shards::topology::layout::Layout;
 
@@ -29,6 +30,19 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
+    fn of(client: Client<'_>) -> Self {
+        let words: Vec<&str> = client.field("name").split('-').collect();
+        let is_proxy = words[0] == "weft" && words.get(1).is_none_or(|process| process.len() == 16);
+        Self {
+            id: client.field("id").to_owned(),
+            address: client.field("addr").to_owned(),
+            process: is_proxy.then(|| words[..words.len().min(3)].join("-")),
+            name: client.field("name").to_owned(),
+            db: client.field("db").parse().unwrap_or(0),
+            obeyed: words.get(3).filter(|_| words.len() == 4).and_then(|epoch| epoch.parse().ok()).unwrap_or(0),
+        }
+    }
+
     /// Fails if it is of a proxy that follows no layout, as one in front of a plain cluster. That would write keys where they no longer belong.
     pub(crate) fn ensure_follows_layout(&self) -> Result<()> {
         let refusal =
@@ -49,20 +63,7 @@ pub(crate) async fn at(servers: &mut Servers) -> Result<Vec<Vec<Connection>>> {
 }
 
 fn parse(list: &str) -> Vec<Connection> {
-    let connection = |line: &str| {
-        let field = |name: &str| line.split(' ').find_map(|field| field.strip_prefix(name)).unwrap_or_default();
-        let words: Vec<&str> = field("name=").split('-').collect();
-        let is_proxy = words[0] == "weft" && words.get(1).is_none_or(|process| process.len() == 16);
-        Connection {
-            id: field("id=").to_owned(),
-            address: field("addr=").to_owned(),
-            process: is_proxy.then(|| words[..words.len().min(3)].join("-")),
-            name: field("name=").to_owned(),
-            db: field("db=").parse().unwrap_or(0),
-            obeyed: words.get(3).filter(|_| words.len() == 4).and_then(|epoch| epoch.parse().ok()).unwrap_or(0),
-        }
-    };
-    list.lines().map(connection).collect()
+    clients(list).map(Connection::of).collect()
 }
 
 /// The connections of other proxies to `shard`.

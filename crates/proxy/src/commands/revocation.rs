@@ -8,6 +8,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use weft_redis::client_list::clients;
 use weft_redis::resp::error_reply::acl::not_revoked;
 use weft_redis::resp::{Proto, Request, is_error};
 use weft_settings::config::Running;
@@ -42,7 +43,6 @@ impl RevocationGuard {
     }
 
     fn has_other(&self, list: &str) -> bool {
-        let names = list.split(' ').filter_map(|field| field.strip_prefix("name="));
-        names.filter_map(ProxyId::of_connection).any(|id| id != self.own)
+        clients(list).filter_map(|client| ProxyId::of_connection(client.field("name"))).any(|id| id != self.own)
     }
 }

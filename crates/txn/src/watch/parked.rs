@@ -16,6 +16,7 @@ use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
 use tokio::sync::Mutex;
+use weft_redis::client_list::clients;
 use weft_redis::resp::{Proto, Request, Value, is_error};
 use weft_routing::slot_map::ShardId;
 use weft_shards::upstream::{Leased, Node};
@@ -186,7 +187,7 @@ fn client_info() -> Request {
 
 /// Whether a watched key has changed, by the reply to [`client_info`]. Unlike EXEC, asking this way does not end the watch.
 fn is_dirty(reply: &[u8]) -> Option<bool> {
-    reply.split(|byte| *byte == b' ').find_map(|field| field.strip_prefix(b"flags=")).map(|flags| flags.contains(&b'd'))
+    clients(&String::from_utf8_lossy(reply)).find_map(|client| client.get("flags")).map(|flags| flags.contains('d'))
 }
 
 fn keyspace() -> Request {

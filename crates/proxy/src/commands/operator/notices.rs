@@ -17,6 +17,7 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+use weft_redis::client_list::clients;
 use weft_routing::slot_map::ShardId;
 use weft_settings::config::UpstreamConfig;
 use weft_settings::node_addr::NodeAddr;
@@ -113,7 +114,7 @@ impl OperatorCommands {
             while !is_enough(notices)
                 && let Some(list) = lists.next().await
             {
-                for (proxy, requests) in list.iter().flat_map(|list| list.lines()).filter_map(decode) {
+                for (proxy, requests) in list.iter().flat_map(|list| clients(list)).filter_map(|client| decode(client.field("name"))) {
                     notices.entry(proxy).or_insert(requests);
                 }
             }
@@ -160,9 +161,8 @@ fn encode(proxy: ProxyId, requests: &[LongRequest]) -> String {
     name
 }
 
-/// The proxy and the requests in a `line` of CLIENT LIST, if its name is a notice.
-fn decode(line: &str) -> Option<(u64, Vec<LongRequest>)> {
-    let name = line.split(' ').find_map(|field| field.strip_prefix("name="))?;
+/// The proxy and the requests in the `name` of a connection, if that is a notice.
+fn decode(name: &str) -> Option<(u64, Vec<LongRequest>)> {
     let mut parts = name.strip_prefix(PREFIX).filter(|_| name.len() <= NAME_BYTES_MAX)?.split(':');
     let proxy = u64::from_str_radix(parts.next()?, 16).ok()?;
     let requests = parts.filter_map(|part| serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok());
@@ -205,9 +205,9 @@ mod tests {
         let name = encode(proxy, &vec![request.clone(); 1000]);
         assert!(name.len() <= NAME_BYTES_MAX && name.bytes().all(|byte| byte.is_ascii_graphic()));
         assert_eq!(ProxyId::of_connection(&name), None);
-        let decoded = decode(&format!("id=7 name={name} age=0"));
+        let decoded = decode(&name);
         assert!(decoded.is_some_and(|(id, requests)| id == proxy.0 && !requests.is_empty() && requests.iter().all(|one| *one == request)));
         let damaged = encode(proxy, std::slice::from_ref(&request)) + ":!:e30";
-        assert_eq!(decode(&format!("id=7 name={damaged} age=0")), Some((proxy.0, vec![request])));
+        assert_eq!(decode(&damaged), Some((proxy.0, vec![request])));
     }
 }

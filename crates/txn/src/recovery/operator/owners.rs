@@ -6,6 +6,7 @@
 use std::collections::{HashMap, HashSet};
 
 use bytes::Bytes;
+use weft_redis::client_list::clients;
 use weft_redis::resp::{Proto, Request, Value, is_error};
 use weft_routing::route::Place;
 use weft_routing::slot_map::ShardId;
@@ -98,10 +99,9 @@ impl Operator {
     /// The hosts of the proxies that are connected to `shard`, by their IDs.
     async fn proxy_hosts(&self, shard: ShardId) -> Option<HashMap<u64, String>> {
         let list = self.client_list(shard).await?;
-        let hosts = list.lines().filter_map(|line| {
-            let field = |name: &str| line.split(' ').find_map(|field| field.strip_prefix(name));
-            let ProxyId(proxy) = ProxyId::of_connection(field("name=")?)?;
-            let (host, _port) = field("addr=")?.rsplit_once(':')?;
+        let hosts = clients(&list).filter_map(|client| {
+            let ProxyId(proxy) = ProxyId::of_connection(client.field("name"))?;
+            let (host, _port) = client.field("addr").rsplit_once(':')?;
             Some((proxy, host.trim_matches(['[', ']']).to_owned()))
         });
         Some(hosts.collect())

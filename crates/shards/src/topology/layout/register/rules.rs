@@ -16,6 +16,7 @@ use std::sync::atomic::Ordering;
 use futures::future::{join_all, try_join_all};
 use tokio::time::timeout;
 use tracing::warn;
+use weft_redis::client_list::{Client, clients};
 use weft_settings::affinity::{self, Edit, Rule};
 use weft_settings::node_addr::NodeAddr;
 
@@ -67,11 +68,10 @@ struct Peer {
 
 impl Peer {
     /// Reads a line of CLIENT LIST; see [`Register::name`]. It skips the connections of this process, whose name is `own`.
-    fn parse(line: &str, own: &str) -> Option<Self> {
-        let field = |name: &str| line.split(' ').find_map(|field| field.strip_prefix(name));
-        let name = field("name=").filter(|name| !name.starts_with(own))?;
+    fn parse(client: Client<'_>, own: &str) -> Option<Self> {
+        let name = client.get("name").filter(|name| !name.starts_with(own))?;
         let digest = name.strip_prefix("weft-")?.split_once('-').filter(|(process, _)| process.len() == 16)?.1.split('-').next()?;
-        Some(Self { address: field("addr=")?.to_owned(), rules: u64::from_str_radix(digest, 16).ok()? })
+        Some(Self { address: client.get("addr")?.to_owned(), rules: u64::from_str_radix(digest, 16).ok()? })
     }
 }
 
@@ -228,8 +228,8 @@ impl Register {
             }
         }
         // Some services withhold CLIENT LIST, which leaves the sample.
-        let clients = redis::cmd("CLIENT").arg("LIST").query_async::<Vec<u8>>(&mut server).await.unwrap_or_default();
-        let peers = Vec::from_iter(String::from_utf8_lossy(&clients).lines().filter_map(|line| Peer::parse(line, self.name())));
+        let list = redis::cmd("CLIENT").arg("LIST").query_async::<Vec<u8>>(&mut server).await.unwrap_or_default();
+        let peers = Vec::from_iter(clients(&String::from_utf8_lossy(&list)).filter_map(|client| Peer::parse(client, self.name())));
         let stored_rules = stored.and_then(|stored| Head::parse(&stored)?.rules);
         Ok(Evidence { member, stored_rules, strays, hidden, used_rules, peers })
     }
