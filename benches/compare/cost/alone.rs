@@ -9,7 +9,7 @@ use bytes::BytesMut;
 use weft_redis::command;
 use weft_redis::resp::{Limits, ReplyScanner, Request, RequestDecoder};
 use weft_redis::slot::SLOT_COUNT;
-use weft_routing::route::{Route, route as find_place};
+use weft_routing::route::{Routing, route as find_place};
 use weft_routing::slot_map::{Mode, Shard, SlotMap};
 use weft_settings::node_addr::NodeAddr;
 
@@ -83,7 +83,7 @@ pub(super) fn route(operations: u64) -> anyhow::Result<()> {
         let request = black_box(&request);
         let spec = command::lookup(request).map_err(|error| anyhow!("{error:?}"))?;
         match find_place(&map, 0, spec, request) {
-            Ok(Route::One(routed)) => black_box(routed),
+            Ok(Routing::One(routed)) => black_box(routed),
             other => bail!("a SET has one place, not {other:?}"),
         };
     }

@@ -48,7 +48,7 @@ use tokio::time::Instant;
 use weft_metrics::{Metrics, WorkerMetrics};
 use weft_redis::resp::Proto;
 use weft_routing::plan::Pending;
-use weft_routing::route::{self, Route};
+use weft_routing::route::{self, Routing};
 use weft_settings::config::{Config, Current};
 use weft_shards::topology::{Topology, Version};
 use weft_shards::upstream::Upstreams;
@@ -143,7 +143,7 @@ impl Blocking {
             let text = if self.is_since_7_2() { form::in_newer_words(text, spec.name, request) } else { text };
             ExecError::Rejected(text.to_owned())
         })?;
-        if matches!(route::route(&self.upstreams.map(), db, spec, request), Ok(Route::Several(_))) {
+        if matches!(route::route(&self.upstreams.map(), db, spec, request), Ok(Routing::Several(_))) {
             self.counts.count_cross_shard(spec.name);
         }
         let ticket = self.waiting.join(client, form.queues(db));

@@ -176,9 +176,9 @@ impl RouteError {
     }
 }
 
-/// The result of routing.
+/// The result of [`route`].
 #[derive(Clone, Debug)]
-pub enum Route {
+pub enum Routing {
     /// One participant has all its keys.
     One(Routed),
     /// Several participants have them: the keys with their places.
@@ -211,10 +211,10 @@ pub type PlacedKeys = Vec<(KeyRef, Place)>;
 ///
 /// # Errors
 /// See [`RouteError`].
-pub fn route(map: &SlotMap, db: u32, spec: &'static CommandSpec, request: &Request) -> Result<Route, RouteError> {
+pub fn route(map: &SlotMap, db: u32, spec: &'static CommandSpec, request: &Request) -> Result<Routing, RouteError> {
     Ok(match locate(map, db, spec, request)? {
-        Located::One(place, keys) => Route::One(Routed::new(spec, request.clone(), place, keys)),
-        Located::Several(keys) => Route::Several(keys),
+        Located::One(place, keys) => Routing::One(Routed::new(spec, request.clone(), place, keys)),
+        Located::Several(keys) => Routing::Several(keys),
     })
 }
 

@@ -20,7 +20,7 @@ use weft_metrics::Counter;
 use weft_redis::command::{self, Arranged, KeyRef, Known, Lookup, Sort};
 use weft_redis::resp::{Proto, ReplyWriter, Request, ServerError, Value, error_reply};
 use weft_routing::plan::{Placed, Way};
-use weft_routing::route::{self, Place, Route, RouteError, Routed};
+use weft_routing::route::{self, Place, RouteError, Routed, Routing};
 use weft_shards::upstream::{give_way_after, reply_room};
 use weft_txn::hold::Hold;
 use weft_txn::{ExecError, Executed, single};
@@ -197,9 +197,9 @@ impl Computations {
     fn routed(&self, request: Request, db: u32) -> Result<Routed, ExecError> {
         let Ok(spec) = command::lookup(&request) else { return Err(ExecError::Unreachable) };
         match route::route(&self.shards.upstreams.map(), db, spec, &request) {
-            Ok(Route::One(routed)) => Ok(routed),
+            Ok(Routing::One(routed)) => Ok(routed),
             Err(RouteError::Unowned) => Err(unowned()),
-            Ok(Route::Several(_)) | Err(RouteError::Keys(_) | RouteError::Internal) => Err(ExecError::Unreachable),
+            Ok(Routing::Several(_)) | Err(RouteError::Keys(_) | RouteError::Internal) => Err(ExecError::Unreachable),
         }
     }
 }

@@ -19,7 +19,7 @@ use weft_metrics::Health;
 use weft_redis::command;
 use weft_redis::resp::{Proto, Request, ServerError, error_reply, is_error};
 use weft_routing::plan::Pending;
-use weft_routing::route::{self, Place, Route, RouteError, Routed};
+use weft_routing::route::{self, Place, RouteError, Routed, Routing};
 use weft_routing::slot_map::ShardId;
 use weft_settings::config::Isolation;
 use weft_shards::upstream::{Node, write_node};
@@ -49,7 +49,7 @@ impl<'a> Store<'a> {
     pub(super) async fn run(self, request: &Request, proto: Proto, runner: &dyn CrossShardRunner) -> Result<Bytes, ExecError> {
         let spec = command::lookup(request).map_err(|_| ExecError::Unreachable)?;
         let route = route::route(&self.blocking.upstreams.map(), self.db, spec, request);
-        if let Ok(Route::Several(_)) = route {
+        if let Ok(Routing::Several(_)) = route {
             return runner.run_attempt(Pending { spec, request: request.clone() }).await;
         }
         let reply = self.run_at_one(request, proto, self.is_strict()).await?;
@@ -199,8 +199,8 @@ impl<'a> Store<'a> {
         let map = self.blocking.upstreams.map();
         let spec = command::lookup(request).map_err(|_| ExecError::Unreachable)?;
         match route::route(&map, self.db, spec, request) {
-            Ok(Route::One(routed)) => Ok(routed),
-            Ok(Route::Several(_)) => Err(ExecError::Rejected(error_reply::several_shards(spec.name))),
+            Ok(Routing::One(routed)) => Ok(routed),
+            Ok(Routing::Several(_)) => Err(ExecError::Rejected(error_reply::several_shards(spec.name))),
             Err(RouteError::Keys(error)) if errors::is_malformed(error) => {
                 route::anywhere(&map, spec, request.clone()).ok_or(ExecError::Unreachable)
             }

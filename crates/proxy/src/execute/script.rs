@@ -30,7 +30,7 @@ use bytes::Bytes;
 use weft_redis::acl::User;
 use weft_redis::command;
 use weft_redis::resp::{Request, ServerError, error_reply, is_error};
-use weft_routing::route::{self, Reach, Route, Routed};
+use weft_routing::route::{self, Reach, Routed, Routing};
 use weft_scripts::sandbox::{self, Remedy};
 use weft_scripts::{CrossShardCommand, computed};
 use weft_txn::chain::{ChainKind, Form};
@@ -105,15 +105,15 @@ impl Executor {
             let map = services.upstreams.map();
             let keys = match route::route(&map, self.db, routed.spec, &request) {
                 // Its further keys will be of the same group.
-                Ok(Route::One(next)) if more.iter().any(|key| map.affinity().group(key).is_some()) => {
+                Ok(Routing::One(next)) if more.iter().any(|key| map.affinity().group(key).is_some()) => {
                     match self.run_once(&ScriptCall::of(self, script, next, run)?).await? {
                         Outcome::Answered(answer) => return Ok(answer.deliver(self).await),
                         Outcome::Strayed(again) => strayed = again,
                     }
                     continue;
                 }
-                Ok(Route::One(next)) => next.keys.iter().map(|key| (*key, next.place)).collect(),
-                Ok(Route::Several(keys)) => keys,
+                Ok(Routing::One(next)) => next.keys.iter().map(|key| (*key, next.place)).collect(),
+                Ok(Routing::Several(keys)) => keys,
                 Err(error) => return Err(ExecError::Rejected(error.text(routed.spec))),
             };
             let command = CrossShardCommand::new(routed.spec, request, self.db, keys);

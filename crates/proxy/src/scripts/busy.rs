@@ -16,7 +16,7 @@ use bytes::Bytes;
 use weft_redis::command::Flags;
 use weft_redis::resp::{Proto, Request, ServerError};
 use weft_routing::plan::Pending;
-use weft_routing::route::{self, Place, Route};
+use weft_routing::route::{self, Place, Routing};
 use weft_routing::slot_map::ShardId;
 use weft_settings::threshold::Threshold;
 
@@ -38,8 +38,8 @@ impl Scripts {
             return None;
         }
         let shards = match route::route(&self.upstreams.map(), db, spec, request) {
-            Ok(Route::One(routed)) => vec![routed.place.shard],
-            Ok(Route::Several(keys)) => keys.iter().map(|(_, place)| place.shard).collect(),
+            Ok(Routing::One(routed)) => vec![routed.place.shard],
+            Ok(Routing::Several(keys)) => keys.iter().map(|(_, place)| place.shard).collect(),
             Err(_) => Vec::new(),
         };
         self.busy(shards).await

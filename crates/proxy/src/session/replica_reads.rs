@@ -11,7 +11,7 @@ use foldhash::HashMap;
 use weft_redis::command::{Handling, Scope, blocks_connection};
 use weft_redis::resp::Proto;
 use weft_routing::plan::Pending;
-use weft_routing::route::{self, Located, Route, Routed};
+use weft_routing::route::{self, Located, Routed, Routing};
 use weft_routing::slot_map::{ShardId, SlotMap};
 use weft_shards::upstream::{Pin, Replicas, SharedConn, Upstreams};
 
@@ -120,7 +120,7 @@ impl ReplicaReads {
         if spec.handling != Handling::Learnt(Scope::Keys) || !blocks_connection(spec, request) {
             return None;
         }
-        let Ok(Route::One(routed)) = route::route(&upstreams.map(), client.profile.db, spec, request) else {
+        let Ok(Routing::One(routed)) = route::route(&upstreams.map(), client.profile.db, spec, request) else {
             return None;
         };
         if !suits_replica(&routed) {

@@ -256,7 +256,7 @@ pub fn in_order(count: usize, replies: impl Iterator<Item = (usize, Bytes)>) -> 
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
-    use weft_routing::route::{Route, route};
+    use weft_routing::route::{Routing, route};
     use weft_routing::slot_map::{Shard, SlotMap};
 
     use super::*;
@@ -279,7 +279,7 @@ mod tests {
         let routed = commands.iter().map(|words| {
             let request = weft_redis::resp::Request::new(words);
             match route(&map, 0, command::lookup(&request).unwrap(), &request) {
-                Ok(Route::One(routed)) => Routed { reach: reach.unwrap_or(routed.reach), ..routed },
+                Ok(Routing::One(routed)) => Routed { reach: reach.unwrap_or(routed.reach), ..routed },
                 other => unreachable!("{other:?}"),
             }
         });

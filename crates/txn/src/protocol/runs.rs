@@ -105,7 +105,7 @@ mod tests {
 
     use weft_redis::command;
     use weft_redis::resp::{Request, Value};
-    use weft_routing::route::{Route, route};
+    use weft_routing::route::{Routing, route};
     use weft_routing::slot_map::{Mode, Shard, SlotMap};
 
     use super::super::{guarded, internal_keys};
@@ -119,7 +119,7 @@ mod tests {
             for run in ["SET a 1 NX", "INCR a", "SET {t} 1", "SUNIONSTORE {t}a {t}b {t}a", "SET {t}a 1;GET {t}b;DEL t"] {
                 let routed = |text: &str| {
                     let request = Request::new(&text.split(' ').collect::<Vec<_>>());
-                    let Ok(Route::One(routed)) = route(&map, 0, command::lookup(&request).unwrap(), &request) else { unreachable!() };
+                    let Ok(Routing::One(routed)) = route(&map, 0, command::lookup(&request).unwrap(), &request) else { unreachable!() };
                     routed
                 };
                 let (commands, mut out) = (run.split(';').map(routed).collect::<Vec<_>>(), Vec::new());

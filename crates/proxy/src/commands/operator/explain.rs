@@ -11,7 +11,7 @@ use weft_redis::command::script::Unproven;
 use weft_redis::command::{self, Handling, KeyRef};
 use weft_redis::resp::{ReplyWriter, Request, error_reply};
 use weft_routing::plan::{Pending, Placed, Plan, Planner, Way};
-use weft_routing::route::{self, Located, Place, Reach, Route, RouteError, Routed};
+use weft_routing::route::{self, Located, Place, Reach, RouteError, Routed, Routing};
 use weft_routing::slot_map::SlotMap;
 use weft_txn::path::{Batcher, Duty, InFlight, Path};
 use weft_txn::{NAMED_MAX, part};
@@ -71,7 +71,7 @@ async fn lacks_text(scripts: &Scripts, request: &Request) -> bool {
 /// `request` as it would run, if it calls a script that would declare its computed keys.
 fn with_computed_keys(executor: &Executor, request: &Request) -> Option<Request> {
     let spec = command::lookup(request).ok().filter(|spec| spec.handling == Handling::Script)?;
-    let Ok(Route::One(call)) = route::route(&executor.services.upstreams.map(), executor.db, spec, request) else { return None };
+    let Ok(Routing::One(call)) = route::route(&executor.services.upstreams.map(), executor.db, spec, request) else { return None };
     Some(executor.services.with_computed_keys(&call, executor.restricted_user())?.request)
 }
 

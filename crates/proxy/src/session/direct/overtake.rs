@@ -18,7 +18,7 @@ use bytes::Bytes;
 use weft_metrics::Counter;
 use weft_redis::resp::{Request, Value};
 use weft_routing::plan::Pending;
-use weft_routing::route::{self, Place, Route, Routed};
+use weft_routing::route::{self, Place, Routed, Routing};
 use weft_shards::upstream::{SharedConn, call_written, reply_room};
 use weft_txn::path::{Batcher, Duty, InFlight, Path, Verdict};
 use weft_txn::policy::Policy;
@@ -92,8 +92,8 @@ impl Overtaking<'_> {
     fn open_reads(&self) -> Option<Vec<Routed>> {
         let map = self.context.upstreams.map();
         let routed = |(place, read): (Place, Pending)| match route::route(&map, place.db, read.spec, &read.request).ok()? {
-            Route::One(read) => Some(read).filter(|read| read.place.site() == place.site() && !read.keys.is_empty()),
-            Route::Several(_) => None,
+            Routing::One(read) => Some(read).filter(|read| read.place.site() == place.site() && !read.keys.is_empty()),
+            Routing::Several(_) => None,
         };
         let reads: Vec<Routed> = self.window.open_reads()?.into_iter().map(routed).collect::<Option<_>>()?;
         (reads.iter().map(|read| read.keys.len()).sum::<usize>() <= KEYS_MAX).then_some(reads)

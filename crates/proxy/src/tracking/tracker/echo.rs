@@ -17,7 +17,7 @@ use bytes::Bytes;
 use tokio::time::timeout;
 use weft_redis::command;
 use weft_redis::resp::{Proto, Request, elements};
-use weft_routing::route::{self, Place, Route, Routed};
+use weft_routing::route::{self, Place, Routed, Routing};
 use weft_settings::threshold::Threshold;
 use weft_shards::upstream::call;
 use weft_txn::{ExecError, Executed, Transaction, single};
@@ -104,7 +104,7 @@ impl Tracker {
         words.extend(echo.keys.iter().map(|key| &key[..]));
         let request = Request::new(&words);
         match route::route(&self.upstreams.map(), echo.place.db, command::lookup(&request).ok()?, &request) {
-            Ok(Route::One(routed)) => Some(Routed { place: echo.place, reach: route::Reach::Keys, ..routed }),
+            Ok(Routing::One(routed)) => Some(Routed { place: echo.place, reach: route::Reach::Keys, ..routed }),
             _ => None,
         }
     }
