@@ -71,11 +71,6 @@ impl Lines {
 
     fn append(&mut self, bytes: &[u8]) {
         let room = self.bytes_max - self.text.len();
-        if memchr::memchr(0, bytes).is_none() {
-            self.text.extend_from_slice(&bytes[..bytes.len().min(room)]);
-        } else {
-            // MONITOR writes only printable ASCII. So dropping the zero bytes decodes UTF-16, in either byte order.
-            self.text.extend(bytes.iter().filter(|byte| **byte != 0).take(room));
-        }
+        self.text.extend_from_slice(&bytes[..bytes.len().min(room)]);
     }
 }

@@ -82,10 +82,8 @@ fn time_position(text: &[u8]) -> Option<usize> {
 
 const REMARKS: [&[u8]; 4] = [b"Warning: Using a password", b"Error: Server closed the connection", b"Error: Connection reset", b"^C"];
 
-const REPLACEMENTS: [(&[u8], &[u8]); 8] = [
+const REPLACEMENTS: [(&[u8], &[u8]); 6] = [
     ("\u{feff}".as_bytes(), b""),
-    (b"\xff\xfe", b""),
-    (b"\xfe\xff", b""),
     (b"\t", b" "),
     ("\u{a0}".as_bytes(), b" "),
     ("\u{201c}".as_bytes(), b"\""),

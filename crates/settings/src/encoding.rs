@@ -1,7 +1,8 @@
 //! Decodes the text files that operators write.
 //!
-//! Editors and shells save UTF-8 and UTF-16, with or without a byte-order mark; all of these are read. Other encodings cannot be told apart,
-//! so they are refused.
+//! A file is in UTF-8, or in UTF-16 if its byte-order mark says so, as in what PowerShell saves. Other encodings are refused.
+
+use encoding_rs::{Encoding, UTF_8};
 
 /// What is wrong, and what to do.
 pub type Fault = (String, String);
@@ -9,47 +10,33 @@ pub type Fault = (String, String);
 /// The text of a file, without its byte-order mark.
 ///
 /// # Errors
-/// The line and the fault if the file is neither UTF-8 nor UTF-16.
+/// The line and the fault if the file is in another encoding.
 pub(crate) fn decode(bytes: &[u8]) -> Result<String, (usize, Fault)> {
-    let fault = |line, problem: String| Err((line, (problem, "save it as UTF-8".to_owned())));
-    let units = match bytes {
-        [0xFF, 0xFE, 0, 0, ..] | [0, 0, 0xFE, 0xFF, ..] => return fault(1, "the file is in UTF-32".to_owned()),
-        [0xFF, 0xFE, rest @ ..] => (rest, u16::from_le_bytes as fn([u8; 2]) -> u16),
-        [0xFE, 0xFF, rest @ ..] => (rest, u16::from_be_bytes as fn([u8; 2]) -> u16),
-        // Each of these files begins with an ASCII character.
-        [1..=255, 0, ..] => (bytes, u16::from_le_bytes as fn([u8; 2]) -> u16),
-        [0, 1..=255, ..] => (bytes, u16::from_be_bytes as fn([u8; 2]) -> u16),
-        _ => {
-            let text = bytes.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(bytes);
-            return match std::str::from_utf8(text) {
-                Ok(text) => Ok(text.to_owned()),
-                Err(error) => {
-                    let before = &text[..error.valid_up_to()];
-                    let line = 1 + before.iter().filter(|byte| **byte == b'\n').count();
-                    fault(line, "a character here is not UTF-8, so the file is in another encoding".to_owned())
-                }
-            };
-        }
+    let (text, encoding, is_malformed) = UTF_8.decode(bytes);
+    let (at, problem) = if let Some(at) = text.find('\0') {
+        (at, ZERO_BYTES.to_owned())
+    } else if is_malformed && let Some(at) = text.find(char::REPLACEMENT_CHARACTER) {
+        (at, format!("a character here is not {}, so the file is in another encoding", encoding.name()))
+    } else {
+        return Ok(text.into_owned());
     };
-    let (bytes, number) = units;
-    let (pairs, rest) = bytes.as_chunks::<2>();
-    match String::from_utf16(&pairs.iter().map(|pair| number(*pair)).collect::<Vec<_>>()) {
-        Ok(text) if rest.is_empty() => Ok(text),
-        _ => fault(1, "the file begins as UTF-16 and goes on as something else".to_owned()),
-    }
+    let line = 1 + text[..at].matches('\n').count();
+    Err((line, (problem, "save it as UTF-8".to_owned())))
 }
 
 /// The content of a file whose format allows any bytes, such as an ACL file. Converts UTF-16 to UTF-8, and removes a byte-order mark.
 ///
 /// # Errors
-/// The file is in UTF-32 or in damaged UTF-16.
+/// The file is in UTF-32, or in UTF-16 that is damaged or lacks its mark.
 pub fn normalize(bytes: &[u8]) -> Result<Vec<u8>, Fault> {
-    match bytes {
-        [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..] | [0, ..] | [_, 0, ..] => decode(bytes).map(String::into_bytes).map_err(|(_, fault)| fault),
-        [0xEF, 0xBB, 0xBF, rest @ ..] => Ok(rest.to_vec()),
-        _ => Ok(bytes.to_vec()),
+    let (encoding, mark_len) = Encoding::for_bom(bytes).unwrap_or((UTF_8, 0));
+    if encoding == UTF_8 && !bytes.contains(&0) {
+        return Ok(bytes[mark_len..].to_vec());
     }
+    decode(bytes).map(String::into_bytes).map_err(|(_, fault)| fault)
 }
+
+const ZERO_BYTES: &str = "the file has zero bytes, so it is binary, in UTF-16 without a byte-order mark, or in UTF-32";
 
 #[cfg(test)]
 mod tests {
@@ -60,11 +47,11 @@ mod tests {
     #[test]
     fn what_editors_and_shells_save_is_read() {
         let text = "password: \"Zürich 🔑\"\r\n";
-        let units = |mark: &str, bytes: fn(u16) -> [u8; 2]| format!("{mark}{text}").encode_utf16().flat_map(bytes).collect::<Vec<_>>();
-        for mark in ["", "\u{feff}"] {
-            assert_eq!(decode(format!("{mark}{text}").as_bytes()).unwrap(), text);
-            assert_eq!(decode(&units(mark, u16::to_le_bytes)).unwrap(), text);
-            assert_eq!(decode(&units(mark, u16::to_be_bytes)).unwrap(), text);
+        let marked = format!("\u{feff}{text}");
+        assert_eq!(decode(text.as_bytes()).unwrap(), text);
+        assert_eq!(decode(marked.as_bytes()).unwrap(), text);
+        for order in [u16::to_le_bytes, u16::to_be_bytes] {
+            assert_eq!(decode(&Vec::from_iter(marked.encode_utf16().flat_map(order))).unwrap(), text);
         }
         assert_eq!(decode(b"").unwrap(), "");
     }
@@ -77,9 +64,12 @@ mod tests {
             (line, &*problem, &*remedy),
             (2, "a character here is not UTF-8, so the file is in another encoding", "save it as UTF-8")
         );
-        assert_eq!(fault(b"\xFF\xFE\0\0a\0\0\0").1.0, "the file is in UTF-32");
+        for wide in [&b"\xFF\xFE\0\0a\0\0\0"[..], b"a\0b\0", b"\0a\0b"] {
+            assert_eq!(fault(wide).1.0, ZERO_BYTES);
+            assert_eq!(normalize(wide).unwrap_err().0, ZERO_BYTES);
+        }
         for broken in [&b"\xFF\xFEa\0b"[..], b"\xFF\xFE\0\xD8a\0"] {
-            assert!(fault(broken).1.0.starts_with("the file begins as UTF-16"));
+            assert!(fault(broken).1.0.starts_with("a character here is not UTF-16LE"));
         }
     }
 }

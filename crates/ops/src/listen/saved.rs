@@ -3,10 +3,11 @@
 use std::io::{BufRead as _, BufReader, Cursor, ErrorKind, Read};
 
 use anyhow::{Result, bail};
+use encoding_rs_io::DecodeReaderBytesBuilder;
 use flate2::read::MultiGzDecoder;
 use weft_advise::Log;
 
-/// The text of `input`, which may be compressed with gzip or zstd.
+/// The text of `input`, which may be compressed with gzip or zstd. UTF-16 with a byte-order mark becomes UTF-8.
 pub(crate) fn unpacked<'a>(mut input: impl Read + 'a) -> Result<Box<dyn Read + 'a>> {
     let mut start = Vec::new();
     input.by_ref().take(MAGIC_BYTES_MAX).read_to_end(&mut start)?;
@@ -14,13 +15,14 @@ pub(crate) fn unpacked<'a>(mut input: impl Read + 'a) -> Result<Box<dyn Read + '
         bail!("it is compressed with {format}; use `{command} FILE | weft … --from -`");
     }
     let input = Cursor::new(start.clone()).chain(input);
-    Ok(if start.starts_with(GZIP) {
+    let text: Box<dyn Read + 'a> = if start.starts_with(GZIP) {
         Box::new(MultiGzDecoder::new(input))
     } else if start.starts_with(ZSTD) {
         Box::new(zstd::Decoder::new(input)?)
     } else {
         Box::new(input)
-    })
+    };
+    Ok(Box::new(DecodeReaderBytesBuilder::new().utf8_passthru(true).build(text)))
 }
 
 /// Reads what `redis-cli monitor` has written, as text or compressed.
