@@ -2,9 +2,9 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::certificate::{Certificate, element};
+use super::certificate::Certificate;
 use super::files::{Flaw, Part};
-use crate::calendar::{DAY, date, days_to};
+use crate::calendar::date;
 
 /// The time in which a certificate, and those that vouch for it in the same file, are valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,36 +50,16 @@ impl Validity {
     }
 }
 
-const RENEWAL: Duration = Duration::from_secs(14 * DAY);
+const RENEWAL: Duration = Duration::from_hours(14 * 24);
 
 fn of_one(certificate: &[u8]) -> Option<Validity> {
-    let (tag, start, rest) = element(Certificate::read(certificate)?.validity)?;
-    let start = time(tag, start)?;
-    let (tag, end, _) = element(rest)?;
-    Some(Validity { start, end: time(tag, end)? })
+    let certificate = Certificate::read(certificate)?;
+    Some(Validity { start: time(certificate.not_before)?, end: time(certificate.not_after)? })
 }
 
-const UTC_TIME: u8 = 0x17;
-const GENERALIZED_TIME: u8 = 0x18;
-
-/// `YYMMDDHHMMSSZ` for the years 1950 to 2049, `YYYYMMDDHHMMSSZ` for others.
-fn time(tag: u8, text: &[u8]) -> Option<SystemTime> {
-    let digits = str::from_utf8(text).ok()?.strip_suffix('Z').filter(|digits| digits.bytes().all(|byte| byte.is_ascii_digit()))?;
-    let (year, rest) = match (tag, digits.len()) {
-        (UTC_TIME, 12) => {
-            let year: u64 = digits[..2].parse().ok()?;
-            (if year < 50 { 2000 + year } else { 1900 + year }, &digits[2..])
-        }
-        (GENERALIZED_TIME, 14) => (digits[..4].parse().ok()?, &digits[4..]),
-        _ => return None,
-    };
-    let pair = |at: usize| rest[at..at + 2].parse::<u64>().ok();
-    let (month, day) = (pair(0)?, pair(2)?);
-    if year < 1970 {
-        return Some(UNIX_EPOCH);
-    }
-    let seconds = days_to(year, month)? + day.checked_sub(1)?;
-    UNIX_EPOCH.checked_add(Duration::from_secs(seconds * DAY + pair(4)? * 3600 + pair(6)? * 60 + pair(8)?))
+/// A time before 1970 counts as its beginning.
+fn time(unix_seconds: i64) -> Option<SystemTime> {
+    UNIX_EPOCH.checked_add(Duration::from_secs(unix_seconds.try_into().unwrap_or(0)))
 }
 
 #[cfg(test)]
@@ -90,21 +70,15 @@ mod tests {
 
     use super::*;
 
+    const DAY: u64 = 24 * 60 * 60;
+
     #[test]
-    fn times_are_those_of_the_calendar() {
-        for (tag, text, seconds, day) in [
-            (UTC_TIME, "700101000000Z", 0, "1970-01-01"),
-            (UTC_TIME, "000229235959Z", 951_868_799, "2000-02-29"),
-            (UTC_TIME, "491231235959Z", 2_524_607_999, "2049-12-31"),
-            (GENERALIZED_TIME, "21000301000000Z", 4_107_542_400, "2100-03-01"),
-            (GENERALIZED_TIME, "99991231235959Z", 253_402_300_799, "9999-12-31"),
-        ] {
-            let time = time(tag, text.as_bytes()).unwrap();
-            assert_eq!((time, &*date(time).unwrap()), (UNIX_EPOCH + Duration::from_secs(seconds), day));
-        }
-        for (tag, text) in [(UTC_TIME, "700101000000"), (UTC_TIME, "701301000000Z"), (GENERALIZED_TIME, "2100Z"), (4, "700101000000Z")] {
-            assert_eq!(time(tag, text.as_bytes()), None, "{text}");
-        }
+    fn any_dates_and_a_long_serial_number_are_read() {
+        let mut params = CertificateParams::new(vec!["weft".to_owned()]).unwrap();
+        (params.not_before, params.not_after) = (date_time_ymd(1960, 1, 1), date_time_ymd(9999, 12, 31));
+        params.serial_number = Some(vec![0x7F; 32].into());
+        let validity = of_one(params.self_signed(&KeyPair::generate().unwrap()).unwrap().der()).unwrap();
+        assert_eq!((validity.start, &*validity.last_day()), (UNIX_EPOCH, "9999-12-31"));
     }
 
     #[test]
