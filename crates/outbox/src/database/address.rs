@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use tokio_postgres::Config;
-use tokio_postgres::config::SslMode;
+use tokio_postgres::config::{ChannelBinding, SslMode};
 use weft_settings::config::Secret;
 
 use super::tls::TlsSettings;
@@ -81,6 +81,8 @@ impl DatabaseAddress {
     pub(super) fn login(&self, endpoint: &Endpoint) -> Config {
         let mut config = self.config.clone();
         config.host(&endpoint.host).port(endpoint.port);
+        // Binding would prove nothing in the modes that take any certificate, and fails behind a load balancer that ends TLS.
+        config.channel_binding(ChannelBinding::Disable);
         if let Some(hostaddr) = endpoint.hostaddr {
             config.hostaddr(hostaddr);
         } else if endpoint.host.starts_with('/') {

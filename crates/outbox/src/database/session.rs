@@ -16,7 +16,8 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_postgres::error::SqlState;
-use tokio_postgres::{AsyncMessage, Client, SimpleQueryMessage, SimpleQueryRow};
+use tokio_postgres::tls::MakeTlsConnect;
+use tokio_postgres::{AsyncMessage, Client, Config, NoTls, SimpleQueryMessage, SimpleQueryRow, Socket};
 
 use super::address::{DatabaseAddress, Endpoint};
 
@@ -47,7 +48,22 @@ impl Session {
     }
 
     async fn open_at(address: &DatabaseAddress, endpoint: &Endpoint) -> Result<Self> {
-        let (client, mut connection) = address.login(endpoint).connect(address.tls.load()?).await.map_err(explain)?;
+        let login = address.login(endpoint);
+        let session = match address.tls.load()? {
+            Some(tls) => Self::connect(&login, tls).await,
+            None => Self::connect(&login, NoTls).await,
+        };
+        // The advice about a certificate names the proxy's setting.
+        let session = session.map_err(|error| anyhow!(format!("{:#}", explain(error)).replace("tls_ca_cert_file", "sslrootcert")))?;
+        let role = session.send(ROLE).await.map_err(explain)?.pop().context(UNEXPECTED)?;
+        // Its lag would look like lost commits.
+        ensure!(!role.flag(0)?, "the server is a standby; connect to the primary");
+        ensure!(!(address.needs_read_write && role.flag(1)?), "the server is read-only, and target_session_attrs is read-write");
+        Ok(session)
+    }
+
+    async fn connect(login: &Config, tls: impl MakeTlsConnect<Socket, Stream: Send + 'static>) -> Result<Self, tokio_postgres::Error> {
+        let (client, mut connection) = login.connect(tls).await?;
         let mut driver = JoinSet::new();
         // When this task ends, the current statement fails, or the next one.
         driver.spawn(async move {
@@ -58,12 +74,7 @@ impl Session {
                 }
             }
         });
-        let session = Self { client, rows_max: AtomicI64::new(ROWS_MAX), _driver: driver };
-        let role = session.send(ROLE).await.map_err(explain)?.pop().context(UNEXPECTED)?;
-        // Its lag would look like lost commits.
-        ensure!(!role.flag(0)?, "the server is a standby; connect to the primary");
-        ensure!(!(address.needs_read_write && role.flag(1)?), "the server is read-only, and target_session_attrs is read-write");
-        Ok(session)
+        Ok(Self { client, rows_max: AtomicI64::new(ROWS_MAX), _driver: driver })
     }
 
     /// Runs `sql` as one transaction, and returns the rows of its last statement.

@@ -1,22 +1,15 @@
 //! TLS to PostgreSQL. `sslmode` means what it means to libpq: only `verify-ca`, `verify-full` or an `sslrootcert` check the certificate.
 
-use std::io;
 use std::path::{Path, PathBuf};
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
 use anyhow::{Result, anyhow, bail};
-use futures::future::BoxFuture;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio_postgres::Socket;
 use tokio_postgres::config::SslMode;
-use tokio_postgres::tls::{ChannelBinding, MakeTlsConnect, TlsConnect, TlsStream};
+use tokio_postgres_rustls::MakeRustlsConnect;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
-use tokio_rustls::{TlsConnector, client};
 use weft_settings::tls::{self, ClientSettings, ClientTls, Flaw, Identity, Part, ShardName};
 
 /// The TLS settings of a database's address.
@@ -56,30 +49,30 @@ impl TlsSettings {
         Ok(settings)
     }
 
-    /// Reads the files, so that each new connection uses their current content.
-    pub(super) fn load(&self) -> Result<Connector> {
+    /// Reads the files, so that each new connection uses their current content. `None` if TLS is disabled.
+    pub(super) fn load(&self) -> Result<Option<MakeRustlsConnect>> {
         let mut config = match self.mode {
-            SslMode::Disable => return Ok(Connector { config: None, host: String::new() }),
-            _ if self.verifies => ClientTls::new(self.files.clone()).map_err(explain)?.current(),
+            SslMode::Disable => return Ok(None),
+            _ if self.verifies => Arc::unwrap_or_clone(ClientTls::new(self.files.clone()).map_err(explain)?.current()),
             _ => self.without_verification()?,
         };
         // A server needs this for `sslnegotiation=direct`.
-        Arc::make_mut(&mut config).alpn_protocols = vec![b"postgresql".to_vec()];
-        Ok(Connector { config: Some(config), host: String::new() })
+        config.alpn_protocols = vec![b"postgresql".to_vec()];
+        Ok(Some(MakeRustlsConnect::new(config)))
     }
 
-    fn without_verification(&self) -> Result<Arc<ClientConfig>> {
+    fn without_verification(&self) -> Result<ClientConfig> {
         let provider = tls::provider(Part::Authorities).map_err(|flaw| anyhow!("{flaw}"))?;
         let verifier = AnyCertificate(provider.signature_verification_algorithms.supported_schemes());
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
         let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
-        Ok(Arc::new(match &self.files.identity {
+        Ok(match &self.files.identity {
             Some(identity) => {
                 let (key, _) = identity.load().map_err(explain)?;
                 builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key)))
             }
             None => builder.with_no_client_auth(),
-        }))
+        })
     }
 }
 
@@ -90,66 +83,6 @@ fn explain(flaw: Flaw) -> anyhow::Error {
         Part::Authorities => "sslrootcert",
     };
     anyhow!("{key}: {}", flaw.problem)
-}
-
-/// Makes the handshake for `tokio-postgres`.
-pub(super) struct Connector {
-    config: Option<Arc<ClientConfig>>,
-    host: String,
-}
-
-impl MakeTlsConnect<Socket> for Connector {
-    type Stream = Encrypted;
-    type TlsConnect = Self;
-    type Error = io::Error;
-
-    fn make_tls_connect(&mut self, host: &str) -> io::Result<Self> {
-        Ok(Self { config: self.config.clone(), host: host.to_owned() })
-    }
-}
-
-impl TlsConnect<Socket> for Connector {
-    type Stream = Encrypted;
-    type Error = io::Error;
-    type Future = BoxFuture<'static, io::Result<Encrypted>>;
-
-    fn connect(self, socket: Socket) -> Self::Future {
-        Box::pin(async move {
-            let config = self.config.ok_or_else(|| io::Error::other("TLS is disabled"))?;
-            let name = ServerName::try_from(self.host).map_err(io::Error::other)?;
-            let connected = TlsConnector::from(config).connect(name, socket).await;
-            // The verifier's advice names the proxy's setting.
-            connected.map(Encrypted).map_err(|error| io::Error::other(error.to_string().replace("tls_ca_cert_file", "sslrootcert")))
-        })
-    }
-}
-
-pub(super) struct Encrypted(client::TlsStream<Socket>);
-
-impl TlsStream for Encrypted {
-    fn channel_binding(&self) -> ChannelBinding {
-        ChannelBinding::none()
-    }
-}
-
-impl AsyncRead for Encrypted {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(cx, buffer)
-    }
-}
-
-impl AsyncWrite for Encrypted {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(cx, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(cx)
-    }
 }
 
 /// For the modes that encrypt, but do not authenticate the server.
