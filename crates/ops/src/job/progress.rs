@@ -119,7 +119,7 @@ impl Progress {
         }
         if Instant::now() >= self.share.clock.next_report.get() {
             self.share.clock.next_report.set(Instant::now() + report_interval());
-            if terminal::can_draw() { terminal::draw_bar(self.percent(), &self.details()) } else { say(&self.to_string()) }
+            if terminal::can_draw() { terminal::draw_bar(self.percent(), self.details()) } else { say(&self.to_string()) }
         }
     }
 
@@ -129,8 +129,8 @@ impl Progress {
         self.share.at(of_pass.min(1.0))
     }
 
-    fn percent(&self) -> usize {
-        (self.fraction() * 100.0) as usize
+    fn percent(&self) -> u64 {
+        (self.fraction() * 100.0) as u64
     }
 
     /// What follows the percentage.

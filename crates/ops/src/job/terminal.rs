@@ -1,13 +1,16 @@
 //! Where a long command prints: lines, and on a terminal one bar below them.
 
-use std::io::{IsTerminal as _, Write as _, stderr, stdout};
+use std::io::{Write as _, stderr, stdout};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 /// Prints `line`. The work goes on without a reader.
 pub(crate) fn say(line: &str) {
     erase_bar();
-    print(&format!("{line}\n"));
+    let _ = if USES_STDERR.load(Relaxed) { writeln!(stderr(), "{line}") } else { writeln!(stdout(), "{line}") };
 }
 
 /// `count` with the words that agree with it, as in "1 key" and "2 keys".
@@ -23,31 +26,35 @@ pub(crate) fn leave_stdout() {
 }
 
 pub(super) fn can_draw() -> bool {
-    let is_terminal = if USES_STDERR.load(Relaxed) { stderr().is_terminal() } else { stdout().is_terminal() };
-    is_terminal && std::env::var_os("TERM").is_none_or(|kind| kind != "dumb")
+    !draw_target().is_hidden()
 }
 
-/// Replaces the bar by one that is `percent` full, before `text`.
-pub(super) fn draw_bar(percent: usize, text: &str) {
-    HAS_BAR.store(true, Relaxed);
-    // Wrapping is off meanwhile, so that a narrow terminal cuts the text.
-    print(&format!("{ERASE}\x1b[?7l[{:<20}] {percent:>3}% {text}\x1b[?7h", "#".repeat(percent / 5)));
+/// Shows a bar that is `percent` full, before `text`.
+pub(super) fn draw_bar(percent: u64, text: String) {
+    let mut shown = shown_bar();
+    let bar = shown.get_or_insert_with(|| {
+        let style = ProgressStyle::with_template(TEMPLATE).unwrap_or_else(|_| ProgressStyle::default_bar());
+        ProgressBar::with_draw_target(Some(100), draw_target()).with_style(style.progress_chars("# "))
+    });
+    bar.update(|state| state.set_pos(percent));
+    bar.set_message(text);
 }
 
 pub(super) fn erase_bar() {
-    if HAS_BAR.swap(false, Relaxed) {
-        print(ERASE);
+    if let Some(bar) = shown_bar().take() {
+        bar.finish_and_clear();
     }
 }
 
-fn print(text: &str) {
-    let _ = match USES_STDERR.load(Relaxed) {
-        true => stderr().write_all(text.as_bytes()),
-        false => stdout().write_all(text.as_bytes()).and_then(|()| stdout().flush()),
-    };
+fn draw_target() -> ProgressDrawTarget {
+    if USES_STDERR.load(Relaxed) { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::stdout() }
+}
+
+fn shown_bar() -> MutexGuard<'static, Option<ProgressBar>> {
+    BAR.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 static USES_STDERR: AtomicBool = AtomicBool::new(false);
-static HAS_BAR: AtomicBool = AtomicBool::new(false);
+static BAR: Mutex<Option<ProgressBar>> = Mutex::new(None);
 
-const ERASE: &str = "\r\x1b[K";
+const TEMPLATE: &str = "[{bar:20}] {pos:>3}% {wide_msg}";
