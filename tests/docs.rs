@@ -234,7 +234,11 @@ fn sample_keys() -> BTreeSet<String> {
     let sample = read("proxy.yaml");
     let mut keys = BTreeSet::new();
     let mut parents: Vec<(usize, String)> = Vec::new();
-    for line in sample.lines().map(|line| line.replacen("# ", "", 1)).map(|line| line.trim_end().to_owned()) {
+    for line in sample
+        .lines()
+        .map(|line| line.replacen(if line.trim_start().starts_with("# ") { "# " } else { "#" }, "", 1))
+        .map(|line| line.trim_end().to_owned())
+    {
         let depth = line.len() - line.trim_start().len();
         let Some((name, rest)) = line.trim_start().trim_start_matches("# ").split_once(':') else { continue };
         let is_key = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');

@@ -58,7 +58,7 @@ must_serve() {
     "$program" check --config "$configuration" >/dev/null || fail "the sample configuration is wrong"
     # The sample as it is, but for where weft listens and which shards it has.
     awk -v socket="$socket" -v port="$port" '
-        /^listen:/ { print "listen: " socket; next }
+        /^#listen:/ { print "listen: " socket; next }
         /^topology:/ { print "topology: {static: {shards: [{name: a, address: \"127.0.0.1:" port "\"}]}}"; skip = 1; next }
         /^[a-z#]/ { skip = 0 }
         !skip' "$configuration" >"$work/proxy.yaml"

@@ -34,7 +34,19 @@ fn the_sample_is_the_defaults_with_three_static_shards() {
         is_shared: false,
         accepts_strays: false,
     });
-    assert_eq!(Config::parse(SAMPLE, "proxy.yaml"), Ok(Config::with_topology(topology)));
+    let expected = Ok(Config::with_topology(topology));
+    assert_eq!(Config::parse(SAMPLE, "proxy.yaml"), expected);
+    let shows_default = |line: &str| line.trim_start().starts_with('#') && !line.trim_start().starts_with("# ");
+    let lines = SAMPLE.lines().map(|line| if shows_default(line) { line.replacen('#', "", 1) } else { line.to_owned() });
+    assert_eq!(Config::parse(&Vec::from_iter(lines).join("\n"), "proxy.yaml"), expected);
+}
+
+#[test]
+fn the_sample_sets_only_its_shards() {
+    let expected = "{topology: {static: {shards: null}}, upstream: null, transactions: null, sweep: null, limits: null, log: null}";
+    let mut sample: serde_yaml::Value = serde_yaml::from_str(SAMPLE).unwrap();
+    sample["topology"]["static"]["shards"] = serde_yaml::Value::Null;
+    assert_eq!(sample, serde_yaml::from_str::<serde_yaml::Value>(expected).unwrap());
 }
 
 #[test]
