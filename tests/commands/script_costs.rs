@@ -188,6 +188,23 @@ fn scan_in_a_script_returns_pages_whose_cursors_outlive_the_call() {
 }
 
 #[test]
+fn the_first_page_of_a_scripts_scan_lists_neither_all_keys_nor_the_clients() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::main(), 2);
+        let weft = Weft::start(&shards);
+        let mut client = weft.client();
+        fill(&mut client, 100);
+        for server in shards.servers() {
+            server.client().must_ok("ACL SETUSER default -client|list");
+        }
+        let listings = || shards.servers().iter().map(|server| server.calls("keys")).sum::<usize>();
+        let before = listings();
+        client.must_int(&["EVAL", "return #redis.call('SCAN', 0, 'COUNT', 10)[2] < 50 and 1 or 0", "0"], 1);
+        assert_eq!(listings(), before, "{mode:?}");
+    }
+}
+
+#[test]
 fn a_script_shares_the_lock_of_a_key_that_it_only_reads_and_renews_it_while_another_shard_is_busy() {
     let shards = Shards::fixed_with(Flavor::main(), 2, &["--busy-reply-threshold", "600000"]);
     let weft = Weft::setup(&shards).set("transactions.lease_ms", 200).start();

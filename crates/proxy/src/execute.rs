@@ -14,7 +14,6 @@ pub(crate) mod cursors;
 mod exec;
 mod noloop;
 pub(crate) mod notes;
-mod older_proxies;
 mod run;
 pub(crate) mod script;
 
@@ -39,7 +38,6 @@ use weft_txn::{Engine, ExecError};
 use self::cross_shard::script_group::Calls;
 use self::cross_shard::transfer::TransferQueues;
 pub(crate) use self::exec::Exec;
-pub(crate) use self::older_proxies::OlderProxies;
 pub(crate) use self::run::Work;
 use crate::blocking::{Blocking, CrossShardRunner};
 use crate::clients::Users;
@@ -85,8 +83,6 @@ pub(crate) struct Services {
     pub(crate) script_groups: Rc<HoldGroups<Calls>>,
     /// The memory of the requests that wait for a computation.
     pub(crate) waiting_calls: Kept,
-    /// Decides which cursors the SCAN of a script gets.
-    pub(crate) older_proxies: OlderProxies,
     /// Reads from shards that have paused their writes.
     pub(crate) detours: Rc<Detours>,
     /// The texts of scripts and functions.

@@ -182,6 +182,11 @@ impl Search {
     /// The result of the last run of `commands`, if it has seen just what `items` hold.
     pub(super) fn confirm(&mut self, commands: &[CrossShardCommand], items: &[Item]) -> Option<Worked> {
         let Guessed { values, worked } = self.guessed.take()?;
+        // A listing does not show the keys that earlier commands have guessed.
+        let is_listed_later = |at: usize| commands.iter().skip(at + 1).any(|command| !command.views.is_empty());
+        if worked.notes.iter().any(|(at, notes)| notes.lacks_any() && is_listed_later(*at)) {
+            return None;
+        }
         let mut values = with_guesses(values, commands, &worked)?;
         let after = items.iter().map(|item| {
             let (before, omitted, after) = values.remove(&item.name())?;

@@ -184,6 +184,7 @@ fn a_script_lists_the_keys_as_the_earlier_commands_of_its_transaction_have_left_
             (&["RENAME job1 job4"][..], "job2 job3 job4", ""),
             (&["DEL job1", "HSET job1 f v"][..], "job2 job3", "job1"),
             (&["EVAL return(redis.call('DEL','job2')) 0"][..], "job1 job3", ""),
+            (&["EVAL return(redis.call('SET','job'..4,1)) 0"][..], "job1 job2 job3 job4", ""),
             (&["EVAL return(redis.call('TTL',KEYS[1])) 1 job2"][..], "job1 job2 job3", ""),
         ] {
             client.call("DEL job1 job4");
@@ -200,6 +201,23 @@ fn a_script_lists_the_keys_as_the_earlier_commands_of_its_transaction_have_left_
             let expected = [all.trim(), all.trim(), strings, hashes].map(Reply::from);
             assert_eq!(client.call("EXEC").items().unwrap()[before.len()..], expected, "{before:?}");
         }
+    }
+}
+
+#[test]
+fn a_script_finds_its_new_keys_by_the_same_patterns_as_at_a_server() {
+    let script = "for at = 2, #ARGV do redis.call('SET', ARGV[at], 1) end
+        local listed, scanned = redis.call('KEYS', ARGV[1]), redis.call('SCAN', 0, 'MATCH', ARGV[1], 'COUNT', 1000)[2]
+        redis.call('DEL', unpack(ARGV, 2)) table.sort(listed) table.sort(scanned) return { listed, scanned }";
+    let names = ["a", "b", "ab", "abb", "abab", "a*", "a]", "a-", "a\\", "a%", "a\0b", "^", "é"];
+    let patterns = r"* a a* *b *ab a*b* ? ?? a?b [ab] [^a] [b-a]* a[\]] a[*-] a\* a\ a[ [a a[] a% a. [\^] é **b*";
+    let (shards, plain) = (Shards::fixed(Flavor::main(), 2), Shards::fixed(Flavor::main(), 1));
+    let weft = Weft::start(&shards);
+    let mut clients = [weft.client(), plain.servers()[0].client()];
+    for pattern in patterns.split(' ') {
+        let args = [&[pattern][..], &names].concat();
+        let [ours, theirs] = clients.each_mut().map(|client| eval(client, script, &[], &args));
+        assert_eq!(ours, theirs, "{pattern}");
     }
 }
 

@@ -128,6 +128,7 @@ const LIBRARIES: &[&str] = &[
     include_str!("lua/lib/cursors.lua"),
     include_str!("lua/lib/partial_copies.lua"),
     include_str!("lua/lib/general.lua"),
+    include_str!("lua/lib/glob.lua"),
     include_str!("lua/lib/globals.lua"),
     include_str!("lua/lib/group.lua"),
     include_str!("lua/lib/listing.lua"),

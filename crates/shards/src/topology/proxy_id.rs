@@ -10,18 +10,13 @@ use std::fmt;
 pub struct ProxyId(pub u64);
 
 impl ProxyId {
-    /// Versions before 0.7.0 always set this bit, and later ones never do.
-    const BEFORE_0_7: u64 = 1 << 48;
+    /// Always clear. Version 0.7.0 takes a proxy with this bit for an older one, and then lets a script's SCAN list all keys.
+    const RESERVED_BIT: u64 = 1 << 48;
 
     /// A new one. It has 13 digits without a leading zero, which the ID of a transaction would omit.
     pub fn random() -> Self {
         let bits = getrandom::u64().unwrap_or_else(|_| fastrand::u64(..));
-        Self(((bits >> 12) | (1 << 49)) & !Self::BEFORE_0_7)
-    }
-
-    /// Whether the proxy is of version 0.6.0 or earlier.
-    pub fn is_before_0_7(self) -> bool {
-        self.0 & Self::BEFORE_0_7 != 0
+        Self(((bits >> 12) | (1 << 49)) & !Self::RESERVED_BIT)
     }
 
     /// The name of the connections of a proxy that follows no layout, as in front of a cluster.
@@ -35,7 +30,7 @@ impl ProxyId {
         format!("weft:{self}")
     }
 
-    /// The proxy whose connection has `name`. Up to version 0.3.0, names have another number than transactions.
+    /// The proxy whose connection has `name`.
     pub fn of_connection(name: &str) -> Option<Self> {
         let digits = name.strip_prefix("weft:").or_else(|| name.strip_prefix("weft-")?.get(3..16))?;
         u64::from_str_radix(digits, 16).ok().map(Self)

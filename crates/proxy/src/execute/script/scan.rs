@@ -2,9 +2,6 @@
 //!
 //! A scan goes as a client's does ([`weft_txn::scan`]), with a shorter cursor. A script that takes one page in a call gets one page. A script
 //! that scans in a loop gets many, and sixteen times as many whenever it has used them up. So it takes few runs, and may still stop early.
-//!
-//! Version 0.6.0 lists all names for each page, and its cursor is the digest of the next name. It would take a cursor of this module for the
-//! end of the scan. So if such a proxy may exist when a scan begins, the sandbox gets all names for each page, and answers as 0.6.0 does.
 
 use bytes::Bytes;
 use weft_redis::resp::{Proto, Request, Value};
@@ -52,14 +49,6 @@ impl Services {
             view.extend(names);
         }
         Ok(view)
-    }
-
-    /// Whether the scan at `cursor` goes in the order of digests. Its first page decides that.
-    pub(super) async fn scans_by_digest(&self, cursor: &[u8]) -> Result<bool, ExecError> {
-        match number::<u64>(cursor) {
-            Some(FIRST_SCRIPT_CURSOR) => self.older_proxies.may_exist(&self.engine.shards).await,
-            other => Ok(other.is_some_and(|cursor| cursor < FIRST_SCRIPT_CURSOR)),
-        }
     }
 
     /// All names that pass `filter`.

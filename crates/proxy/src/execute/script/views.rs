@@ -33,33 +33,25 @@ impl Services {
                 fastrand::shuffle(&mut names);
                 Ok(names)
             }
-            b"keys" => self.all_names(db, kind, pattern).await,
+            b"keys" => self.all_names(db, pattern).await,
             _ => {
                 let words = Vec::from_iter(command.split(|byte| *byte == b':'));
                 let [_, cursor, count, round] = words[..] else { return Err(ExecError::Unreachable) };
-                if self.scans_by_digest(cursor).await? {
-                    let mut view = vec![Bytes::from("all")];
-                    view.extend(self.all_names(db, kind, pattern).await?);
-                    return Ok(view);
-                }
                 let (count, round) = number(count).zip(number(round)).ok_or(ExecError::Unreachable)?;
                 self.scan_view(Filter { db, pattern, kind }, count, cursor, round).await
             }
         }
     }
 
-    /// The names that match `pattern`, of values of this `kind` unless that is empty.
-    async fn all_names(&self, db: u32, kind: &[u8], pattern: &[u8]) -> Result<Vec<Bytes>, ExecError> {
-        if kind.is_empty() {
-            let request = Request::new(&[&b"KEYS"[..], pattern]);
-            match self.engine.keyspace.while_still(|| self.names_of_all_shards(db, &request)).await {
-                Ok(Some(names)) => return Ok(names),
-                // Slots are moving, or KEYS is renamed.
-                Ok(None) | Err(ExecError::Refused(_)) => {}
-                Err(error) => return Err(error),
-            }
+    /// The names that match `pattern`.
+    async fn all_names(&self, db: u32, pattern: &[u8]) -> Result<Vec<Bytes>, ExecError> {
+        let request = Request::new(&[&b"KEYS"[..], pattern]);
+        match self.engine.keyspace.while_still(|| self.names_of_all_shards(db, &request)).await {
+            Ok(Some(names)) => Ok(names),
+            // Slots are moving, or KEYS is renamed.
+            Ok(None) | Err(ExecError::Refused(_)) => self.scan_all(Filter { db, pattern, kind: b"" }).await,
+            Err(error) => Err(error),
         }
-        self.scan_all(Filter { db, pattern, kind }).await
     }
 
     /// The names with which the shards answer `request`.

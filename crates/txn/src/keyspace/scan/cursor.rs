@@ -26,7 +26,7 @@ pub enum Holder {
     Script,
 }
 
-/// Lower cursors of scripts are digests, or the sandbox's own, which it does not pass on. This one begins a scan.
+/// Lower cursors of scripts are the sandbox's own, which it does not pass on. This one begins a scan.
 pub const FIRST_SCRIPT_CURSOR: u64 = 1 << 29;
 
 /// Where a scan continues.

@@ -1,75 +1,54 @@
 -- KEYS, SCAN, DBSIZE and RANDOMKEY in a run on copies. weft supplies a view of what all shards have, and the copies show what the script
 -- and the earlier commands of its transaction have changed since. `state` is that of `scope/copies.lua`.
-local argument, notes = require('argument'), require('notes')
+local argument, glob, notes = require('argument'), require('glob'), require('notes')
 local listing = {}
 
--- The copies whose names begin with `prefix`, and then match `pattern`. KEYS may be renamed.
-function listing.copies_like(prefix, pattern)
-  local names, cursor, seen = redis.pcall('KEYS', prefix .. pattern), '0', {}
-  if not names.err then return names end
-  names = {}
-  repeat
-    local page = redis.call('SCAN', cursor, 'MATCH', prefix .. pattern, 'COUNT', 10000)
-    for _, name in ipairs(page[2]) do
-      if not seen[name] then names[#names + 1], seen[name] = name, true end
-    end
-    cursor = page[1]
-  until cursor == '0'
+-- The keys that match `pattern` and may have a copy, in order: those that weft has fetched for any command, and those that the script has
+-- used. Asking the server for the copies would visit all keys of the shard.
+function listing.candidates(state, pattern)
+  local matches = glob.matcher(pattern)
+  local names = {}
+  for name in pairs(state.fetched) do
+    if matches(name) then names[#names + 1] = name end
+  end
+  for name in pairs(state.copy_of) do
+    if not state.fetched[name] and matches(name) then names[#names + 1] = name end
+  end
+  table.sort(names)
+  return names
+end
+
+-- The keys that match `pattern` and have a copy now.
+function listing.copied(state, pattern)
+  local names = {}
+  for _, name in ipairs(listing.candidates(state, pattern)) do
+    if redis.call('TYPE', state.prefix .. name).ok ~= 'none' then names[#names + 1] = name end
+  end
   return names
 end
 
 -- The names that match `pattern` now, in two lists: those with a copy, and the others. Where a key has a copy, that counts instead of
 -- the `view`.
 function listing.names(state, view, pattern)
-  local copied, others = {}, {}
-  for at, copy in ipairs(listing.copies_like(state.prefix, pattern)) do copied[at] = string.sub(copy, #state.prefix + 1) end
+  local copied, others = listing.copied(state, pattern), {}
   for _, name in ipairs(view) do
     if not state.fetched[name] and not state.guessed[name] then others[#others + 1] = name end
   end
   return copied, others
 end
 
--- Returns a function that gives a page of `names` in the order of their digests, as version 0.6.0 does. It skips those that fail `is_kept`.
-function listing.by_digest(names, is_kept)
-  local order, names_at = {}, {}
-  for _, name in ipairs(names) do
-    local cursor = tonumber(string.sub(redis.sha1hex(name), 1, 7), 16) + 1
-    if not names_at[cursor] then names_at[cursor], order[#order + 1] = {}, cursor end
-    names_at[cursor][name] = true
-  end
-  table.sort(order)
-
-  return function(cursor, count)
-    local first, past = 1, #order + 1
-    while first < past do
-      local middle = math.floor((first + past) / 2)
-      if order[middle] < cursor then first = middle + 1 else past = middle end
-    end
-    local page = {}
-    while order[first] and #page < count do
-      for name in pairs(names_at[order[first]]) do
-        if is_kept(name) then page[#page + 1] = name end
-      end
-      first = first + 1
-    end
-    return { string.format('%d', order[first] or 0), page }
-  end
-end
-
 -- Returns a function that answers a SCAN for `pattern`, of keys of this `kind` unless that is empty. `ask` notes a view that the run lacks.
 --
--- The pages and their cursors are the shards' (`proxy/execute/script/scan.rs`), from `SHARDS` on. A cursor up to `DIGESTS` is a digest.
--- One between the two is an offset among the new keys, which only the copies have. A scan begins with those.
+-- The pages and their cursors are the shards' (`proxy/execute/script/scan.rs`), from `SHARDS` on. A scan begins with the new keys,
+-- which only the copies have. A cursor among those is `NEW_KEYS` plus an offset.
 function listing.scan(state, kind, pattern, ask)
-  local DIGESTS, SHARDS, PROBE = 2 ^ 28, 2 ^ 29, '536870911'
+  local NEW_KEYS, SHARDS, PROBE = 2 ^ 28, 2 ^ 29, '536870911'
   local prefix, fetched, format = state.prefix, state.fetched, string.format
-  local suffix, pages, round, all = ' ' .. kind .. ' ' .. pattern, {}, 0, nil
-  -- A view has the word 'all' and all names. Or it has a cursor, and for each page the next cursor, the number of its names, and the names.
+  local suffix, pages, round = ' ' .. kind .. ' ' .. pattern, {}, 0
+  -- A view has a cursor, and for each page the next cursor, the number of its names, and the names.
   for name, view in pairs(state.lists) do
     local own_round, own_suffix = string.match(name, '^scan%S*:(%d+)( .*)$')
-    if own_suffix == suffix and view[1] == 'all' then
-      all = view
-    elseif own_suffix == suffix then
+    if own_suffix == suffix then
       local cursor, at = view[1], 2
       while view[at] do
         local page = { view = view, next = view[at], first = at + 2, last = at + 1 + view[at + 1] }
@@ -93,27 +72,13 @@ function listing.scan(state, kind, pattern, ask)
   local function new_keys()
     local names = {}
     local wanted = string.find(' string list set zset hash stream ', ' ' .. kind .. ' ', 1, true) and kind or 'other'
-    for _, copy in ipairs(listing.copies_like(prefix, pattern)) do
-      local name = string.sub(copy, #prefix + 1)
+    for _, name in ipairs(listing.candidates(state, pattern)) do
       local before = fetched[name] or 'none'
       local is_new = before == 'none' or kind ~= '' and before ~= wanted and before ~= 'placeholder'
       if is_new and fits(name) then names[#names + 1] = name end
     end
-    table.sort(names)
     return names
   end
-
-  local sorted
-  local function page_of_all(cursor, count)
-    local digest = tonumber(cursor) or 0
-    if digest == 0 or not sorted then
-      local names = new_keys()
-      for at = 2, #all do names[#names + 1] = all[at] end
-      sorted = listing.by_digest(names, is_kept)
-    end
-    return sorted(digest <= DIGESTS and digest or 0, count)
-  end
-  if all then return page_of_all end
 
   -- Answers a SCAN whose page weft has not fetched. The first answer has the cursor `PROBE`: a script that comes back with it scans in a
   -- loop, and gets many pages at once. Most loops that begin a scan also finish it, so these skip the smallest batch.
@@ -133,17 +98,17 @@ function listing.scan(state, kind, pattern, ask)
       return { '0', {} }
     end
     local names, is_new, number = {}, {}, tonumber(cursor) or 0
-    local is_at_new_keys = number <= 0 or number > DIGESTS and number < SHARDS
+    local is_at_new_keys = number < SHARDS
     if is_at_new_keys then cursor = format('%d', SHARDS) end
     local page = pages[cursor]
     if not page then return without_page(cursor, count) end
     if is_at_new_keys then
-      local offset = math.max(number - DIGESTS, 0)
+      local offset = math.max(number - NEW_KEYS, 0)
       new = offset > 0 and new or new_keys()
       for at = offset + 1, math.min(offset + count, #new) do
         if fits(new[at]) then names[#names + 1] = new[at] end
       end
-      if offset + count < #new then return { format('%d', DIGESTS + offset + count), names } end
+      if offset + count < #new then return { format('%d', NEW_KEYS + offset + count), names } end
     end
     for _, name in ipairs(names) do is_new[name] = true end
     -- Short pages are joined, so that a large COUNT brings all keys of a small database.
@@ -209,7 +174,7 @@ function listing.open(run, state, doubt)
     if not state.lists[name] then ask(name) end
     local view = state.lists[name] or {}
     if command == 'dbsize' then
-      return (view[1] or 0) - existed + #listing.copies_like(state.prefix, pattern)
+      return (view[1] or 0) - existed + #listing.copied(state, pattern)
     end
     local copied, others = listing.names(state, view, pattern)
     if command == 'keys' then
