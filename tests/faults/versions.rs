@@ -339,7 +339,7 @@ fn the_earlier_version_follows_a_change_of_rules() {
 
 #[test]
 #[ignore = "make versions runs it: it needs the earlier program"]
-fn a_scan_in_scripts_that_passes_from_one_version_to_the_other_finds_all_keys() {
+fn a_scan_in_scripts_that_alternates_between_the_versions_finds_all_keys() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::main(), 3);
         let all = BTreeSet::from_iter((0..200).map(|number| format!("page:{number}")));
@@ -351,8 +351,8 @@ fn a_scan_in_scripts_that_passes_from_one_version_to_the_other_finds_all_keys() 
             }
             let mut cursor = "0".to_owned();
             let mut found = BTreeSet::new();
-            for call in 0..40 {
-                let reply = clients[usize::from(call > 2)].call(&["EVAL", "return redis.call('SCAN', ARGV[1], 'COUNT', 20)", "0", &cursor]);
+            for call in 0..20 {
+                let reply = clients[call % 2].call(&["EVAL", "return redis.call('SCAN', ARGV[1], 'COUNT', 20)", "0", &cursor]);
                 let [next, page] = reply.items().unwrap() else { panic!("{reply:?}") };
                 found.extend(page.items().unwrap().iter().filter_map(Reply::text));
                 cursor = next.text().unwrap();

@@ -1,7 +1,7 @@
 //! The progress of a SCAN over all shards, for clients and for scripts.
 //!
 //! **Guarantee:** a scan finds every key that exists from its start to its end, through any weft, whatever moves or fails over meanwhile.
-//! The exception is a collision of the cursor's checksum.
+//! The exceptions are a collision of the cursor's checksum, and a cursor of version 0.7.0, which does not tell of a failover.
 //!
 //! A scan visits one shard after the other, with their own cursors. That is right only while each key stays at its shard. And a server's
 //! cursor is a position in a hash table whose seed changes with each start. So weft's cursor has a checksum of the placement and of the
@@ -69,7 +69,7 @@ impl Keyspace {
     pub async fn scan(&self, holder: Holder, cursor: Option<u64>) -> Result<Scan<'_>, ExecError> {
         let map = self.shards.upstreams.map();
         let has_claims = self.has_claims()?;
-        let format = Format::of(holder, &map);
+        let format = Format::of(holder, &map, cursor);
         let mut scan =
             Scan { keyspace: self, holder, format, map, has_claims, spot: Spot::default(), given: None, run: String::new(), restarts: 0 };
         let Some(cursor) = cursor else {
@@ -180,7 +180,7 @@ impl Scan<'_> {
             route = Route::Steady;
         }
         self.map = self.keyspace.shards.upstreams.map();
-        self.format = Format::of(self.holder, &self.map);
+        self.format = Format::of(self.holder, &self.map, None);
         if self.format == Format::Unmoved {
             route = Route::First;
         }

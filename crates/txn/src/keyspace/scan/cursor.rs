@@ -11,6 +11,7 @@
 //! | `Unmoved` | 14 for the shard, 28 of the position, 11 of the checksum, the rest of the position |
 //! | `Client` | 12 of the payload, 1 and 0 as a mark, 35 more of the payload, 3 for the size, an unused one, the rest of the offset |
 //! | `Script` | added to 2^46: one that 0.7.0 rejects, 3 for the size, 40 for the payload, the rest of the offset |
+//! | `EarlierScript` | added to [`FIRST_SCRIPT_CURSOR`]: 10 for a checksum of the shards, the offset without a route |
 //!
 //! The *offset* is `(position * stops + stop) * 3 + route`. The *payload* has the offset in 16 to 40 bits, as the *size* says, and the
 //! checksum in all others, at least seven.
@@ -60,6 +61,10 @@ pub(super) enum Format {
     Script {
         lowest_bit: u64,
     },
+    /// Of a script's scan that version 0.7.0 has begun. It keeps this format, so that it ends although it passes between the versions.
+    EarlierScript {
+        checksum: u64,
+    },
 }
 
 /// An offset and a checksum, as the fields of a cursor.
@@ -79,12 +84,13 @@ impl Route {
 }
 
 impl Format {
-    /// The format for `holder`.
-    pub(super) fn of(holder: Holder, map: &SlotMap) -> Self {
+    /// The format for `holder`, of a scan that `cursor` continues or of a new one.
+    pub(super) fn of(holder: Holder, map: &SlotMap, cursor: Option<u64>) -> Self {
         let switches = map.moves().switches;
+        let checksum = map.scan_order().digest.wrapping_add(switches) % EARLIER_CHECKSUMS;
         match holder {
-            // Version 0.7.0 expects this sum in the lowest bits.
-            Holder::Script => Self::Script { lowest_bit: !map.scan_order().digest.wrapping_add(switches) & 1 },
+            Holder::Script if cursor.is_some_and(|cursor| cursor < SCRIPT_BASE) => Self::EarlierScript { checksum },
+            Holder::Script => Self::Script { lowest_bit: !checksum & 1 },
             Holder::Client if map.mode() == Mode::Static && switches == 0 => Self::Unmoved,
             Holder::Client => Self::Client,
         }
@@ -108,6 +114,9 @@ impl Format {
                 let number = rest.checked_mul(1 << (4 + SCRIPT_PAYLOAD_BITS))? | payload << 4 | size << 1 | lowest_bit;
                 number.checked_add(SCRIPT_BASE)?
             }
+            Self::EarlierScript { checksum } => {
+                (offset(spot, stops)? / 3).checked_mul(EARLIER_CHECKSUMS)?.checked_add(FIRST_SCRIPT_CURSOR + checksum)?
+            }
         };
         i64::try_from(cursor).is_ok().then_some(cursor)
     }
@@ -125,6 +134,7 @@ impl Format {
                 let payload = (cursor >> SHARD_BITS) << MARK_SHIFT | low_bits(cursor, MARK_SHIFT);
                 Fields { size: cursor >> SIZE_SHIFT & SIZE_MAX, payload, rest: cursor >> REST_SHIFT }.offset(CLIENT_PAYLOAD_BITS)?
             }
+            Self::EarlierScript { .. } => cursor.checked_sub(FIRST_SCRIPT_CURSOR)? / EARLIER_CHECKSUMS * 3,
             Self::Script { .. } => {
                 let number = cursor.checked_sub(SCRIPT_BASE)?;
                 let fields = Fields { size: number >> 1 & SIZE_MAX, payload: number >> 4, rest: number >> (4 + SCRIPT_PAYLOAD_BITS) };
@@ -176,6 +186,7 @@ const UNMOVED_CHECKSUMS: u64 = (1 << 11) - 1;
 const CLIENT_PAYLOAD_BITS: u32 = 47;
 const SCRIPT_PAYLOAD_BITS: u32 = 40;
 const SCRIPT_BASE: u64 = 1 << 46;
+const EARLIER_CHECKSUMS: u64 = 1 << 10;
 const CHECKSUM_BITS_MIN: u32 = 7;
 const MARK_SHIFT: u32 = 12;
 const SIZE_SHIFT: u32 = 49;
