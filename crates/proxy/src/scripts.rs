@@ -9,7 +9,7 @@
 //! | the *store*, two hashes on one shard | all proxies | [`store`] |
 //! | each shard's own script cache, filled on demand | that shard | |
 //!
-//! A server does return the code of its [`functions`], so weft keeps no copy of those. This module runs no calls; `execute::script` does.
+//! A server does return the code of its [`functions`], so the store has none of those. This module runs no calls; `execute::script` does.
 
 mod busy;
 mod cache;

@@ -95,6 +95,39 @@ fn a_function_is_what_its_library_is_now() {
 }
 
 #[test]
+fn a_large_library_is_fetched_only_after_a_change() {
+    let padded = |version: i64| format!("{}\n--{}", library("keys", version), "x".repeat(50_000));
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::main(), 2);
+        let weft = Weft::start(&shards);
+        let (mut client, server) = (weft.client(), &shards.servers()[0]);
+        let (mut direct, call) = (server.client(), format!("FCALL keys 1 {}", shards.key_on(0, "k")));
+        load(&mut client, &padded(0));
+        // Each change bypasses weft, and keeps the size of the library.
+        for version in 1..=2 {
+            load(&mut direct, &padded(version));
+            (0..2).for_each(|_| client.must_int(&call, version));
+            let fetches = server.calls("function|list");
+            (0..5).for_each(|_| client.must_int(&call, version));
+            assert_eq!(server.calls("function|list"), fetches, "{mode:?}");
+        }
+        client.must_int(&format!("FCALL keys 1 {}", shards.key_on(1, "k")), 0);
+        for version in 3..=5 {
+            load(&mut direct, &padded(version));
+            direct.must_ok("CONFIG RESETSTAT");
+            assert!(direct.call("FUNCTION LIST").items().is_some());
+            (0..3).for_each(|_| client.must_int(&call, version));
+        }
+        direct.must_ok("ACL SETUSER default -info");
+        load(&mut direct, &padded(6));
+        client.must_int(&call, 6);
+        direct.must_ok("ACL SETUSER default +info");
+        direct.must_ok("FUNCTION FLUSH");
+        client.must_err(&call, "ERR Function not found");
+    }
+}
+
+#[test]
 fn a_function_without_an_end_is_killed_as_one() {
     Mode::ALL.into_iter().for_each(must_kill_functions);
 }

@@ -1,12 +1,16 @@
-//! Function libraries. Each shard has its own copy of every library, and weft reads the code from there for each call.
+//! Function libraries. Each shard has its own copy of every library, and weft asks it for the current code before each call.
+//! A large library is fetched only if its [`stamp`] has changed.
 //!
 //! The copies differ if a shard misses a change, or restarts from an older file. So a library counts as loaded only if all shards have the
 //! same code for it. An application that checks FUNCTION LIST then loads it again, as it would after a single server had lost it.
 
-use std::collections::{HashMap, HashSet};
+mod fetched;
+mod stamp;
+
+use std::collections::HashSet;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::time::Instant;
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -17,31 +21,54 @@ use weft_routing::slot_map::ShardId;
 use weft_scripts::sandbox::source::{self, Source};
 use weft_txn::ExecError;
 
-use super::{SCRIPTS_MAX, Scripts, routed_to};
+use self::fetched::{Fetched, FetchedFunctions};
+use self::stamp::Stamp;
+use super::{Scripts, routed_to};
 use crate::paused::or_detour;
 
 /// What this process remembers about libraries.
 #[derive(Debug, Default)]
 pub(super) struct Libraries {
-    /// The library in which each function was last found, so that a call need not fetch all libraries.
-    by_function: Mutex<HashMap<Bytes, Bytes>>,
+    fetched: FetchedFunctions,
     /// A change has missed a shard, and no FUNCTION LIST has reached all shards since.
     has_missed_shard: AtomicBool,
 }
 
 impl Scripts {
-    /// The function `name` as `shard` has it now. It is not cached, because another proxy may replace its library at any time.
+    /// The function `name` as `shard` has it now.
     pub(crate) async fn function(&self, shard: ShardId, name: &[u8]) -> Result<Option<Source>, ExecError> {
-        if let Some(library) = self.cache.libraries.containing(name) {
-            let list = self.read_libraries(shard, &[b"FUNCTION", b"LIST", b"LIBRARYNAME", &library, b"WITHCODE"]).await?;
-            if let Some((_, source)) = source::function(&list, name) {
-                return Ok(Some(source));
+        let fetched = &self.cache.libraries.fetched;
+        let (known, known_stamp) = fetched.get(name, shard).unzip();
+        // The stamp comes before the code, so a change in between makes the next call fetch again.
+        let is_large = known.as_ref().is_some_and(|known| known.source.text().len() > REFETCHED_BYTES_MAX);
+        let stamp = if is_large { self.stamp(shard).await? } else { None };
+        let is_unchanged = matches!((&stamp, known_stamp.flatten()), (Some(stamp), Some(earlier)) if stamp.follows_unchanged(&earlier));
+        let function = if is_unchanged { known } else { self.fetch(shard, name, known.map(|known| known.library)).await? };
+        let Some(function) = function else { return Ok(None) };
+        fetched.insert(name, &function, shard, stamp);
+        Ok(Some(function.source))
+    }
+
+    /// Reads the function `name` from `shard`. It is probably still in `library`.
+    async fn fetch(&self, shard: ShardId, name: &[u8], library: Option<Bytes>) -> Result<Option<Fetched>, ExecError> {
+        let find = |list: Value| source::function(&list, name).map(|(library, source)| Fetched { library, source });
+        if let Some(library) = library {
+            let request = Request::new(&[&b"FUNCTION"[..], b"LIST", b"LIBRARYNAME", &library, b"WITHCODE"]);
+            if let Some(function) = find(self.read_libraries(shard, &request).await?) {
+                return Ok(Some(function));
             }
         }
-        let list = self.read_libraries(shard, &[b"FUNCTION", b"LIST", b"WITHCODE"]).await?;
-        let Some((library, source)) = source::function(&list, name) else { return Ok(None) };
-        self.cache.libraries.insert(name, library);
-        Ok(Some(source))
+        Ok(find(self.read_libraries(shard, &Request::new(&["FUNCTION", "LIST", "WITHCODE"])).await?))
+    }
+
+    /// The stamp of the libraries of `shard`. `None` if it does not tell, for instance because it denies INFO.
+    async fn stamp(&self, shard: ShardId) -> Result<Option<Stamp>, ExecError> {
+        let asked = Instant::now();
+        match self.read_libraries(shard, &Stamp::request()).await {
+            Ok(reply) => Ok(Stamp::parse(&reply, asked)),
+            Err(ExecError::Refused(_)) => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     /// FUNCTION LOAD, RESTORE, DELETE and FLUSH. Logs each shard that did not make a change which others made.
@@ -128,30 +155,15 @@ impl Scripts {
         Ok(vec![out.into()])
     }
 
-    /// Sends a FUNCTION LIST to `shard`. It gets an answer even while that shard's writes are paused.
-    async fn read_libraries(&self, shard: ShardId, words: &[&[u8]]) -> Result<Value, ExecError> {
-        let request = Request::new(words);
+    /// Sends a `request` about libraries to `shard`. It gets an answer even while that shard's writes are paused.
+    async fn read_libraries(&self, shard: ShardId, request: &Request) -> Result<Value, ExecError> {
         let detour = async || {
             let read = routed_to(Place { shard, slot: None, db: 0 }, request.clone())?;
             self.detours.read(&[read], Proto::Resp2).await?.pop().map(Ok)
         };
-        let reply = or_detour(pin!(self.engine.shards.one_shard(shard, &request, 0, Proto::Resp2)), detour).await?;
+        let reply = or_detour(pin!(self.engine.shards.one_shard(shard, request, 0, Proto::Resp2)), detour).await?;
         let list = Value::parse(&reply).map_err(|_| ExecError::Unreachable)?;
         if list.error().is_some() { Err(ExecError::Refused(reply)) } else { Ok(list) }
-    }
-}
-
-impl Libraries {
-    fn containing(&self, function: &[u8]) -> Option<Bytes> {
-        self.by_function.lock().unwrap_or_else(PoisonError::into_inner).get(function).cloned()
-    }
-
-    fn insert(&self, function: &[u8], library: Bytes) {
-        let mut by_function = self.by_function.lock().unwrap_or_else(PoisonError::into_inner);
-        if by_function.len() >= SCRIPTS_MAX {
-            by_function.clear();
-        }
-        by_function.insert(Bytes::copy_from_slice(function), library);
     }
 }
 
@@ -196,5 +208,8 @@ fn existing_library(reply: &[u8]) -> Option<&str> {
     let name = reply.strip_circumfix(b"-ERR Library ", b" already exists\r\n")?;
     Some(str::from_utf8(name).ok()?.trim_matches('\''))
 }
+
+/// Sending a library of this size costs a shard about as much as a stamp does.
+const REFETCHED_BYTES_MAX: usize = 16 * 1024;
 
 const CODE_FIELD: &str = "$12\r\nlibrary_code\r\n";
