@@ -1,6 +1,6 @@
 # The configuration of weft: every key with its default. `weft check --config proxy.yaml` tells what is wrong with a changed one.
 # Only `topology` must be given. A line such as `#workers: 0` shows a default; remove its `#` only to change it, so that later releases can
-# improve the others. Keys end in their unit: _ms is milliseconds.
+# improve the others. A key names the unit of a plain number: _ms is milliseconds. A value may bring its own, as 5s or 64mb.
 
 # Where clients connect: an address and a port, a unix socket (unix:/run/weft.sock), or a list of them. `tls:` before an address means that
 # clients speak TLS there, `proxy:` that a load balancer names them by the PROXY protocol. Without a password only this machine may reach it.

@@ -14,6 +14,7 @@ mod replay;
 mod reshard;
 mod signals;
 mod source;
+mod time;
 
 use std::io::{ErrorKind, Write as _};
 use std::net::SocketAddr;

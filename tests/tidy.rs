@@ -78,7 +78,7 @@ const PURE: &[&str] = &[
 /// leads to it. Between crates, the compiler enforces the layers.
 const LAYERS: &[(&str, &str)] = &[
     ("crates/redis/src/", "slot glob invisible client_list resp dump command acl"),
-    ("crates/settings/src/", "calendar encoding platform affinity node_addr ring ways threshold tls config"),
+    ("crates/settings/src/", "calendar units encoding platform affinity node_addr ring ways threshold tls config"),
     ("crates/routing/src/", "digest primary_term slot_map route plan order"),
     ("crates/shards/src/", "transport topology upstream sampler"),
     ("crates/outbox/src/", "cursor row schema database target batch locate admin operator relay"),

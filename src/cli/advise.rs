@@ -14,7 +14,7 @@ use weft_routing::slot_map::Mode;
 use weft_settings::config::{Options, Sidecar, UPSTREAM_VARIABLE, UpstreamConfig, variables};
 use weft_settings::node_addr::NodeAddr;
 
-use super::{paths, print, warn, warn_all};
+use super::{paths, print, time, warn, warn_all};
 
 #[derive(Debug, Args)]
 pub(super) struct AdviseArgs {
@@ -23,7 +23,7 @@ pub(super) struct AdviseArgs {
     #[arg(long, value_name = "URL", required = std::env::var_os(UPSTREAM_VARIABLE).is_none())]
     upstream: Option<String>,
     /// How long to listen; Ctrl-C ends it sooner
-    #[arg(long, default_value_t = 30, value_parser = value_parser!(u64).range(1..=86_400))]
+    #[arg(long, default_value_t = 30, value_parser = time::seconds(1..=86_400))]
     seconds: u64,
     /// Instead of listening, read what `redis-cli monitor` has saved. `-` is the standard input
     #[arg(long, value_name = "FILE", conflicts_with_all = ["upstream", "seconds"], value_parser = paths::local())]
@@ -84,9 +84,8 @@ pub(super) fn text_of(report: &(impl Display + Serialize), is_json: bool) -> Res
 }
 
 fn bytes(text: &str) -> Result<u64, &'static str> {
-    let text = text.to_ascii_lowercase();
-    let in_unit = |(unit, shift): (&str, u32)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(1 << shift);
-    [("gb", 30), ("mb", 20), ("", 0)].into_iter().find_map(in_unit).filter(|bytes| *bytes >= 1 << 20).ok_or("write it as 512mb or 4gb")
+    let bytes = text.parse().ok().or_else(|| weft_settings::units::bytes(text));
+    bytes.filter(|bytes| *bytes >= 1 << 20).ok_or("write it as 512mb or 4gb")
 }
 
 /// The server that `url` or else the environment names, and how to connect to it.

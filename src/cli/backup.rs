@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
-use clap::{Args, value_parser};
+use clap::Args;
 use weft_ops::backup::{Order, Selection};
 use weft_ops::{Accepted, Reading};
 
-use super::paths;
 use super::source::Source;
+use super::{paths, time};
 
 #[derive(Debug, Args)]
 pub(super) struct BackupArgs {
@@ -26,7 +26,7 @@ pub(super) struct BackupArgs {
     #[arg(long, value_name = "KEYS")]
     rate: Option<u64>,
     /// Abort and retry the final step if it pauses writes for longer than this
-    #[arg(long, value_name = "MS", default_value_t = 500, value_parser = value_parser!(u64).range(10..=60_000))]
+    #[arg(long, value_name = "MS", default_value_t = 500, value_parser = time::millis(10..=60_000))]
     hold_ms: u64,
     /// How to read the keys and their changes
     #[arg(long, value_name = "HOW", value_enum, default_value_t, conflicts_with = "verify")]

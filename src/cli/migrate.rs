@@ -1,6 +1,6 @@
 //! The arguments of `weft migrate`.
 
-use clap::{ArgGroup, Args, value_parser};
+use clap::{ArgGroup, Args};
 use weft_ops::Reading;
 use weft_ops::migrate::{ACCEPTABLE, Order, Target, Terms};
 use weft_settings::affinity::{Edit, Entry};
@@ -9,6 +9,7 @@ use weft_settings::node_addr::NodeAddr;
 
 use super::reshard::shard;
 use super::source::Source;
+use super::time;
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("order").required(true).multiple(true)), group(ArgGroup::new("step")))]
@@ -50,7 +51,7 @@ pub(super) struct MigrateArgs {
     #[arg(long, value_name = "KEYS")]
     rate: Option<u64>,
     /// Abort and retry a switch that pauses clients for longer than this
-    #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = value_parser!(u64).range(50..=60_000))]
+    #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = time::millis(50..=60_000))]
     hold_ms: u64,
     /// Continue even if these checks fail
     #[arg(long, value_name = "CHECK,...", value_delimiter = ',', value_parser = ACCEPTABLE)]

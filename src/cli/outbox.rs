@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use clap::{ArgGroup, Args, Subcommand, value_parser};
+use clap::{ArgGroup, Args, Subcommand};
 use weft_outbox::{DatabaseAddress, Destination, RedisAddress, operator, relay};
 use weft_settings::config::{ConfigError, LogConfig, LogFormat, Secret};
 use weft_settings::tls::{ClientSettings, Identity, ShardName};
 
-use super::{address, paths, print};
+use super::{address, paths, print, time};
 use crate::telemetry::{self, warn};
 
 #[derive(Debug, Subcommand)]
@@ -52,13 +52,13 @@ pub(super) struct RunArgs {
     #[arg(long)]
     replay: bool,
     /// How long applied rows stay, for a replay
-    #[arg(long, value_name = "HOURS", default_value_t = 24, value_parser = value_parser!(u64).range(..=100_000))]
+    #[arg(long, value_name = "HOURS", default_value_t = 24, value_parser = time::hours(0..=100_000))]
     keep_hours: u64,
     /// The pause of an idle relay between two looks for rows
-    #[arg(long, value_name = "MS", default_value_t = 10, value_parser = value_parser!(u64).range(1..=60_000))]
+    #[arg(long, value_name = "MS", default_value_t = 10, value_parser = time::millis(1..=60_000))]
     poll_ms: u64,
     /// Fail /readyz while a row has waited for longer
-    #[arg(long, value_name = "MS", default_value_t = 60_000, value_parser = value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "MS", default_value_t = 60_000, value_parser = time::millis(1..=u64::MAX))]
     lag_max_ms: u64,
 }
 

@@ -17,7 +17,7 @@ use weft_settings::affinity::{Edit, Entry, Rule};
 use weft_settings::config::{Config, ConfigError, Sidecar, StaticConfig, TopologyConfig, UPSTREAM_VARIABLE, variables};
 
 use super::advise::{announce, server_to_hear, text_of};
-use super::{paths, print};
+use super::{paths, print, time};
 use crate::dev::{ShardOptions, Shards};
 
 #[derive(Debug, Args)]
@@ -27,7 +27,7 @@ pub(super) struct ReplayArgs {
     #[arg(long, value_name = "URL", group = "input")]
     upstream: Option<String>,
     /// How long to record; Ctrl-C begins the replay sooner
-    #[arg(long, default_value_t = 30, value_parser = value_parser!(u64).range(1..=86_400))]
+    #[arg(long, default_value_t = 30, value_parser = time::seconds(1..=86_400))]
     seconds: u64,
     /// Instead of recording, read what `redis-cli monitor` has saved. `-` is the standard input
     #[arg(long, value_name = "FILE", group = "input", conflicts_with = "seconds", value_parser = paths::local())]

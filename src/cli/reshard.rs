@@ -1,6 +1,6 @@
 //! The arguments of `weft reshard`.
 
-use clap::{ArgGroup, Args, value_parser};
+use clap::{ArgGroup, Args};
 use weft_ops::Accepted;
 use weft_ops::reshard::{Order, Pace};
 use weft_settings::affinity::{Edit, Entry};
@@ -9,6 +9,7 @@ use weft_settings::node_addr::NodeAddr;
 use weft_shards::topology::layout::Change;
 
 use super::source::Source;
+use super::time;
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("change").multiple(true)), group(ArgGroup::new("control").conflicts_with("change")))]
@@ -56,7 +57,7 @@ pub(super) struct ReshardArgs {
     #[arg(long, value_name = "KEYS")]
     rate: Option<u64>,
     /// Abort and retry a switch that pauses clients for longer than this [default: 1000]
-    #[arg(long, value_name = "MS", value_parser = value_parser!(u64).range(50..=60_000))]
+    #[arg(long, value_name = "MS", value_parser = time::millis(50..=60_000))]
     hold_ms: Option<u64>,
     /// Also delete existing keys of the moving slots that are on the wrong shard
     #[arg(long, conflicts_with_all = ["status", "pause", "forget"])]

@@ -27,9 +27,9 @@ fn an_error_in_the_file_says_how_to_write_it() {
         ("transactions: {multi_key.reads: split}", "transactions: {multi_key: {reads: …}}"),
         ("limits: {workers: 1}", "set `workers`"),
         ("upstream.sesame: 1", "unknown key with a dot"),
-        ("transactions: {lease_ms: 2s}", "not a whole number of milliseconds"),
+        ("transactions: {lease_ms: 2mb}", "not a whole number of milliseconds or a duration such as 5s"),
         ("replica_lag_ms_max: 1.5", "not a whole number of milliseconds"),
-        ("limits: {bulk_bytes_max: 512mb}", "not a whole number of bytes"),
+        ("limits: {bulk_bytes_max: 512s}", "not a whole number of bytes or a size such as 64mb"),
         ("affinity: [cart:{user}:*]", "quote it"),
         ("affinity:\n  - {user}:*", "quote it"),
         ("listen: [::1]:6380", "quote it"),
@@ -111,6 +111,15 @@ fn the_file_and_config_set_know_the_same_log_levels() {
         let shown = Operator::with(&format!("{SHARDS}\nlog: {{level: {of_redis}}}")).must_run(CHECK);
         assert!(shown.contains(&format!("level: {own}\n")), "{shown}");
     }
+}
+
+#[test]
+fn an_option_for_a_time_takes_a_unit() {
+    let shards = Shards::fixed(Flavor::main(), 1);
+    let operator = Operator::of(&shards);
+    operator.must_run("backup --hold-ms 5s --to b");
+    must_refuse(&operator, "backup --hold-ms 2m --to c", "120000 milliseconds is not between 10 and 60000");
+    must_refuse(&operator, "advise --seconds 1500ms", "not a whole number of seconds");
 }
 
 #[test]

@@ -122,7 +122,7 @@ impl Affinity {
 impl Rule {
     /// The rules for the application called `name`.
     pub fn preset(name: &str) -> Option<Vec<Self>> {
-        let (_, rules) = PRESETS.iter().find(|(known, _)| *known == name)?;
+        let (_, rules) = PRESETS.iter().find(|(known, _)| known.eq_ignore_ascii_case(name))?;
         rules.iter().map(|rule| rule.parse().ok()).collect()
     }
 

@@ -53,7 +53,7 @@ pub use sidecar::{Sidecar, UPSTREAM_VARIABLE};
 
 use self::raw::{RawMultiKey, RawOverride};
 use self::section::section;
-use self::value::{CountOrAuto, Loose, Text};
+use self::value::{CountOrAuto, Loose, Millis, Size, Text};
 use crate::encoding;
 use crate::node_addr::NodeAddr;
 use crate::tls::{ClientTls, ServerTls};
@@ -353,7 +353,7 @@ section! {
         leased_connections_max: usize = 64, from leased_connections_max in 1..=10_000;
         /// Bytes of requests that wait to be sent on one connection. Above it, sessions wait.
         // Enough for one batch of large values. A shard that falls further behind must slow its clients down.
-        pending_bytes_max: usize = 64 * MIB, from pending_bytes_max in 64 * KIB..=4096 * MIB;
+        pending_bytes_max: usize as Size = 64 * MIB, from pending_bytes_max in 64 * KIB..=4096 * MIB;
     }
 }
 
@@ -381,7 +381,7 @@ section! {
         queue_commands_max: usize = 32 * MIB, from queue_commands_max in 1..=32 * MIB;
         /// Bytes queued after one MULTI.
         // Half of the largest value that Redis accepts, because a batch is sent as one script call.
-        queue_bytes_max: usize = 256 * MIB, from queue_bytes_max in KIB..=512 * MIB;
+        queue_bytes_max: usize as Size = 256 * MIB, from queue_bytes_max in KIB..=512 * MIB;
         /// Keys watched by one session.
         watch_keys_max: usize = 65536, from watch_keys_max in 1..=1024 * KIB;
         /// How long a client that watches a key goes first before others that contend for it; zero switches that off.
@@ -392,10 +392,10 @@ section! {
         allow_eviction: bool = false, from allow_eviction in ..;
         /// Bytes of replies kept with a committed record, for a coordinator that missed them. Larger replies are not kept.
         // Replies of writes are short. Keeping larger ones would cost memory for a rare case.
-        kept_reply_bytes_max: usize = 64 * KIB, from kept_reply_bytes_max in 0..=64 * MIB;
+        kept_reply_bytes_max: usize as Size = 64 * KIB, from kept_reply_bytes_max in 0..=64 * MIB;
         /// Bytes of values that a command over several participants may move to the shard that computes it.
         // Meanwhile the values are in memory at both shards and in weft. This many keep a shard busy for a second.
-        compute_bytes_max: usize = 64 * MIB, from compute_bytes_max in KIB..=512 * MIB;
+        compute_bytes_max: usize as Size = 64 * MIB, from compute_bytes_max in KIB..=512 * MIB;
         /// How many undeclared keys of a script weft finds by running it again. With more, the script fails.
         // A run finds many undeclared keys at once, which the next run has. compute_bytes_max bounds their bytes.
         undeclared_keys_max: usize = 100_000, from undeclared_keys_max in 0..=MIB;
@@ -403,9 +403,9 @@ section! {
     keys_after {
         multi_key: RawMultiKey;
         wait_replicas: Loose<CountOrAuto>;
-        wait_lag_ms: Loose<u64>;
+        wait_lag_ms: Loose<Millis>;
         wait_fsync: Loose<WaitFsync>;
-        wait_timeout_ms: Loose<u64>;
+        wait_timeout_ms: Loose<Millis>;
     }
 }
 
@@ -525,23 +525,23 @@ section! {
         clients_max: usize = 10_000, from clients_max in 1..=1024 * KIB;
         /// One argument of a request.
         // Redis's proto-max-bulk-len.
-        bulk_bytes_max: usize = 512 * MIB, from bulk_bytes_max in KIB..=512 * MIB;
+        bulk_bytes_max: usize as Size = 512 * MIB, from bulk_bytes_max in KIB..=512 * MIB;
         /// One inline request, or one line of a request's frame.
         // Redis's PROTO_INLINE_MAX_SIZE.
-        inline_bytes_max: usize = 64 * KIB, from inline_bytes_max in KIB..=MIB;
+        inline_bytes_max: usize as Size = 64 * KIB, from inline_bytes_max in KIB..=MIB;
         /// Bytes of one request, complete or not. Above it the client is disconnected.
         // Redis's client-query-buffer-limit.
-        client_query_bytes_max: usize = 1024 * MIB, from client_query_bytes_max in MIB..=4096 * MIB;
+        client_query_bytes_max: usize as Size = 1024 * MIB, from client_query_bytes_max in MIB..=4096 * MIB;
         /// Bytes of replies that a client has not read yet. Above it the client is disconnected.
         // Redis has none for normal clients; this is its hard limit for replicas.
-        client_output_bytes_max: usize = 256 * MIB, from client_output_bytes_max in 64 * KIB..=65536 * MIB;
+        client_output_bytes_max: usize as Size = 256 * MIB, from client_output_bytes_max in 64 * KIB..=65536 * MIB;
         /// Pipelined commands of one client in flight. Above it weft stops reading from the client.
         // More commands in flight do not make a connection faster. The rest waits in the socket.
         client_pending_commands_max: usize = 1024, from client_pending_commands_max in 1..=1024 * KIB;
         /// Bytes of requests and replies of all clients together, plus a little for each client. Above it weft does not read large
         /// requests. 0 means the default. A quarter of the memory that the process may use caps either.
         // A container has less than the machine; see `crates/proxy/src/server/allowance.rs`.
-        clients_bytes_max: usize = 0, from clients_bytes_max in MIB..=1024 * 1024 * MIB;
+        clients_bytes_max: usize as Size = 0, from clients_bytes_max in MIB..=1024 * 1024 * MIB;
         /// How long a client may stay silent; `None` means for ever.
         // Redis's timeout.
         client_idle_timeout: Option<Duration> = None, from client_idle_timeout_ms in 1000..=86_400_000;

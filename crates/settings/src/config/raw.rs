@@ -12,7 +12,7 @@ use serde::de::{self, DeserializeSeed, Deserializer, Error as _, IgnoredAny, Int
 use super::error::ConfigError;
 use super::text::misleading;
 use super::tls::YesNo;
-use super::value::{Loose, Text};
+use super::value::{Loose, Millis, Text};
 use super::{
     Isolation, LogFormat, LogLevel, MultiKey, PipelineOrder, RawLimits, RawSweep, RawTransactions, RawUpstream, ReadFrom, Secret, Spread,
 };
@@ -36,11 +36,11 @@ pub(super) struct RawConfig {
     pub(super) spread: Option<Loose<Spread>>,
     pub(super) admin: Option<Text>,
     pub(super) hand_over: Option<Text>,
-    pub(super) shutdown_delay_ms: Option<Loose<u64>>,
+    pub(super) shutdown_delay_ms: Option<Loose<Millis>>,
     pub(super) isolation: Option<Loose<Isolation>>,
     pub(super) pipeline_order: Option<Loose<PipelineOrder>>,
     pub(super) read_from: Option<Loose<ReadFrom>>,
-    pub(super) replica_lag_ms_max: Option<Loose<u64>>,
+    pub(super) replica_lag_ms_max: Option<Loose<Millis>>,
     pub(super) topology: Option<RawTopology>,
     pub(super) affinity: Option<Vec<String>>,
     pub(super) upstream: Option<RawUpstream>,
@@ -62,7 +62,7 @@ pub(super) struct RawTopology {
 #[serde(deny_unknown_fields)]
 pub(super) struct RawCluster {
     pub(super) seeds: Option<Vec<Text>>,
-    pub(super) refresh_interval_ms: Option<Loose<u64>>,
+    pub(super) refresh_interval_ms: Option<Loose<Millis>>,
     pub(super) databases: Option<Loose<u64>>,
 }
 
@@ -342,12 +342,6 @@ pub(super) fn shape_error(document: &str, file: &str, failure: &serde_yaml::Erro
             ConfigError::new(file, line_of(document, &key), &key, "given twice".into(), "keep one of the two".into())
         }
         _ if path.ends_with("password") => fail(path, "not a text".into(), "put the password in quotes".into()),
-        _ if expected == "u64" && path.contains("_ms") => {
-            fail(path, "not a whole number of milliseconds".into(), "write it without a unit, as 2000 for 2 s".into())
-        }
-        _ if expected == "u64" && path.contains("_bytes") => {
-            fail(path, "not a whole number of bytes".into(), "write it without a unit, as 1048576 for 1 MiB".into())
-        }
         _ if expected == "a string" => fail(path, "not a text".into(), QUOTE.into()),
         _ if !expected.is_empty() => fail(path, format!("not {}", plain(expected)), help.into()),
         _ if text.contains("environment variable") => fail(path, text.to_owned(), "set it, or write the value itself".into()),

@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::error::ConfigError;
 use super::raw::{self, RawConfig, RawListen, RawLog, RawMultiKey};
 use super::secret::{self, Origin};
-use super::value::Loose;
+use super::value::{Loose, Millis};
 use super::*;
 
 /// Reads `text` and the password files that it names.
@@ -228,11 +228,12 @@ impl Reader<'_> {
     pub(super) fn millis(
         &self,
         key: &str,
-        value: Option<Loose<u64>>,
+        value: Option<Loose<Millis>>,
         bounds: RangeInclusive<usize>,
         default: Duration,
     ) -> Result<Duration, ConfigError> {
         let default = usize::try_from(default.as_millis()).unwrap_or(usize::MAX);
+        let value = value.map(|Loose(Millis(millis))| Loose(millis));
         self.size(key, value, bounds, default).map(|millis| Duration::from_millis(millis as u64))
     }
 

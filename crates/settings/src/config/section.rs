@@ -5,18 +5,18 @@ use std::time::Duration;
 
 use super::ConfigError;
 use super::read::Reader;
-use super::value::Loose;
+use super::value::{Loose, Millis};
 
 /// Declares the section's struct with its defaults, the struct that Serde fills, and how the plain settings are read and printed.
 ///
-/// A row of `plain` is `field: type = default, from key in bounds`. The module `read` computes the `other_fields` from the other keys.
+/// A row of `plain` is `field: type = default, from key in bounds`, with `usize as Size` for bytes. The module `read` computes the `other_fields` from the other keys.
 macro_rules! section {
     (
         $(#[$doc:meta])*
         pub struct $name:ident, from $raw:ident at $section:literal;
         $(other_fields { $($(#[$other_doc:meta])* $other:ident: $other_type:ty = $other_default:expr;)* })?
         $(keys_before { $($before:ident: $before_type:ty;)* })?
-        plain { $($(#[$field_doc:meta])* $field:ident: $type:ty = $default:expr, from $key:ident in $bounds:expr;)* }
+        plain { $($(#[$field_doc:meta])* $field:ident: $type:ty $(as $written:ty)? = $default:expr, from $key:ident in $bounds:expr;)* }
         $(keys_after { $($after:ident: $after_type:ty;)* })?
     ) => {
         $(#[$doc])*
@@ -36,7 +36,7 @@ macro_rules! section {
         #[serde(deny_unknown_fields)]
         struct $raw {
             $($($before: Option<$before_type>,)*)?
-            $($key: Option<Loose<<$type as section::Plain>::Written>>,)*
+            $($key: Option<Loose<section::written!($type $(, $written)?)>>,)*
             $($($after: Option<$after_type>,)*)?
         }
 
@@ -45,7 +45,7 @@ macro_rules! section {
             fn read_plain(reader: &read::Reader<'_>, raw: &$raw) -> Result<Self, ConfigError> {
                 let mut this = Self::default();
                 $(if let Some(Loose(value)) = raw.$key {
-                    this.$field = section::Plain::read(reader, concat!($section, ".", stringify!($key)), value, $bounds, this.$field)?;
+                    this.$field = section::Plain::read(reader, concat!($section, ".", stringify!($key)), value.into(), $bounds, this.$field)?;
                 })*
                 Ok(this)
             }
@@ -58,7 +58,17 @@ macro_rules! section {
     };
 }
 
-pub(super) use section;
+/// The type of a plain setting in the file: the one that its row names, or else the usual one.
+macro_rules! written {
+    ($type:ty) => {
+        <$type as section::Plain>::Written
+    };
+    ($type:ty, $written:ty) => {
+        $written
+    };
+}
+
+pub(super) use {section, written};
 
 /// The type of a plain setting.
 pub(super) trait Plain: Copy {
@@ -99,28 +109,28 @@ impl Plain for usize {
 }
 
 impl Plain for Duration {
-    type Written = u64;
+    type Written = Millis;
     type Bounds = RangeInclusive<usize>;
 
-    fn read(reader: &Reader<'_>, key: &str, value: u64, bounds: Self::Bounds, default: Self) -> Result<Self, ConfigError> {
+    fn read(reader: &Reader<'_>, key: &str, value: Millis, bounds: Self::Bounds, default: Self) -> Result<Self, ConfigError> {
         reader.millis(key, Some(Loose(value)), bounds, default)
     }
 
-    fn written(self) -> u64 {
-        self.as_millis() as u64
+    fn written(self) -> Millis {
+        Millis(self.as_millis() as u64)
     }
 }
 
 /// 0 means never.
 impl Plain for Option<Duration> {
-    type Written = u64;
+    type Written = Millis;
     type Bounds = RangeInclusive<usize>;
 
-    fn read(reader: &Reader<'_>, key: &str, value: u64, bounds: Self::Bounds, default: Self) -> Result<Self, ConfigError> {
-        if value == 0 { Ok(None) } else { Duration::read(reader, key, value, bounds, default.unwrap_or_default()).map(Some) }
+    fn read(reader: &Reader<'_>, key: &str, value: Millis, bounds: Self::Bounds, default: Self) -> Result<Self, ConfigError> {
+        if value == Millis(0) { Ok(None) } else { Duration::read(reader, key, value, bounds, default.unwrap_or_default()).map(Some) }
     }
 
-    fn written(self) -> u64 {
+    fn written(self) -> Millis {
         self.unwrap_or_default().written()
     }
 }

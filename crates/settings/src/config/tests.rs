@@ -75,6 +75,36 @@ fn the_commented_keys_of_the_sample_are_valid_too() {
 }
 
 #[test]
+fn values_may_be_written_as_people_type_them() {
+    let parse = |text: &str| Config::parse(&format!("{SHARDS}{text}"), "proxy.yaml").unwrap();
+    for (typed, plain) in [
+        ("shutdown_delay_ms: 5s", "shutdown_delay_ms: 5000"),
+        ("transactions: {lease_ms: 1.5s, wait_lag_ms: '200 ms'}", "transactions: {lease_ms: 1500, wait_lag_ms: 200}"),
+        ("limits: {client_keepalive_ms: 0s, bulk_bytes_max: 64MB}", "limits: {client_keepalive_ms: 0, bulk_bytes_max: 67108864}"),
+        ("allow_anonymous: Yes\nupstream: {tls: no}", "allow_anonymous: true"),
+        ("affinity: [BullMQ]", "affinity: [bullmq]"),
+    ] {
+        assert_eq!(parse(typed), parse(plain), "{typed}");
+    }
+    assert!(error_beside_shards("limits: {clients_max: 1kb}").contains("not a whole number"));
+}
+
+#[test]
+fn each_time_and_each_size_takes_a_unit() {
+    for key in raw::keys() {
+        let value = if key.contains("_ms") {
+            "2s"
+        } else if key.contains("_bytes") {
+            "1mb"
+        } else {
+            continue;
+        };
+        let line = key.split_once('.').map_or(format!("{key}: {value}"), |(section, key)| format!("{section}: {{{key}: {value}}}"));
+        assert!(Config::parse(&format!("{SHARDS}{line}"), "proxy.yaml").is_ok(), "{line}");
+    }
+}
+
+#[test]
 fn a_cluster_needs_only_seeds() {
     let config = Config::parse("topology: {cluster: {seeds: ['a:1', '[::1]:2']}}", "proxy.yaml").unwrap();
     let seeds = vec!["a:1".parse().unwrap(), "[::1]:2".parse().unwrap()];

@@ -113,7 +113,7 @@ impl Config {
     }
 }
 
-/// Redis's `yes`, `no` and `optional`. Some templates turn the first two into `true` and `false`.
+/// Redis's `yes`, `no` and `optional`. [`Loose`] passes the first two on as a switch.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct YesNo(AuthClients);
 
@@ -133,8 +133,6 @@ impl<'de> Deserialize<'de> for YesNo {
 
             fn visit_str<E: de::Error>(self, word: &str) -> Result<YesNo, E> {
                 match word {
-                    "yes" => Ok(YesNo(AuthClients::Yes)),
-                    "no" => Ok(YesNo(AuthClients::No)),
                     "optional" => Ok(YesNo(AuthClients::Optional)),
                     _ => Err(E::invalid_value(de::Unexpected::Other("another word"), &self)),
                 }

@@ -8,6 +8,7 @@ use serde::Deserialize;
 use serde::de::{self, Deserializer, IntoDeserializer, Visitor};
 
 use super::expansion::expand;
+use crate::units;
 
 /// A number, a switch or a word, with or without quotes and in any case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,9 +52,65 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for Written<T> {
         let number = word.parse::<u64>().ok().filter(|number| number.to_string() == word);
         match (number, word.as_str()) {
             (Some(number), _) => self.visit_u64(number),
-            (None, "true" | "false") => self.visit_bool(word == "true"),
+            (None, "true" | "yes") => self.visit_bool(true),
+            (None, "false" | "no") => self.visit_bool(false),
             (None, word) => T::deserialize(word.into_deserializer()),
         }
+    }
+}
+
+/// A number of milliseconds, or a duration with its unit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Millis(pub(super) u64);
+
+impl<'de> Deserialize<'de> for Millis {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let parse = |text: &str| units::duration_in(units::MILLISECOND, text);
+        deserializer.deserialize_any(Quantity { expected: "a whole number of milliseconds or a duration such as 5s", parse }).map(Self)
+    }
+}
+
+impl fmt::Display for Millis {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// A number of bytes, or a size with its unit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Size(u64);
+
+impl<'de> Deserialize<'de> for Size {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(Quantity { expected: "a whole number of bytes or a size such as 64mb", parse: units::bytes }).map(Self)
+    }
+}
+
+impl From<Size> for u64 {
+    fn from(Size(bytes): Size) -> Self {
+        bytes
+    }
+}
+
+/// Takes a number as it is, and a text by `parse`.
+struct Quantity {
+    expected: &'static str,
+    parse: fn(&str) -> Option<u64>,
+}
+
+impl Visitor<'_> for Quantity {
+    type Value = u64;
+
+    fn expecting(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        f.write_str(self.expected)
+    }
+
+    fn visit_u64<E: de::Error>(self, number: u64) -> Result<u64, E> {
+        Ok(number)
+    }
+
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<u64, E> {
+        (self.parse)(text).ok_or_else(|| E::invalid_value(de::Unexpected::Other("another text"), &self))
     }
 }
 
