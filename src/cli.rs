@@ -12,6 +12,7 @@ mod paths;
 #[cfg(feature = "replay")]
 mod replay;
 mod reshard;
+mod servers;
 mod signals;
 mod source;
 mod time;

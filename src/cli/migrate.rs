@@ -4,12 +4,10 @@ use clap::{ArgGroup, Args};
 use weft_ops::Reading;
 use weft_ops::migrate::{ACCEPTABLE, Order, Target, Terms};
 use weft_settings::affinity::{Edit, Entry};
-use weft_settings::config::{Config, StaticShard};
-use weft_settings::node_addr::NodeAddr;
+use weft_settings::config::Config;
 
-use super::reshard::shard;
 use super::source::Source;
-use super::time;
+use super::{servers, time};
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("order").required(true).multiple(true)), group(ArgGroup::new("step")))]
@@ -18,7 +16,7 @@ pub(super) struct MigrateArgs {
     pub(super) source: Source,
     /// Start copying, and replicate changes until --finish. Give one node of an empty cluster as redis://host:6379, or repeat for each
     /// empty server: URL, NAME=URL, or with Sentinel NAME=MASTER@SENTINEL,SENTINEL
-    #[arg(long, value_name = "URL", value_parser = target, group = "order")]
+    #[arg(long, value_name = "URL", value_parser = servers::target, group = "order")]
     to: Vec<Target>,
     /// Give the target this affinity rule or preset, after those of the source
     #[arg(long, value_name = "RULE", requires = "to")]
@@ -69,48 +67,5 @@ impl MigrateArgs {
         let affinity = Edit::new(self.affinity, self.remove_affinity);
         let terms = Terms { to: self.to, affinity, rate: self.rate, hold_ms: self.hold_ms, accepted: self.accept, reading: self.read };
         weft_ops::migrate::run(config, if orders.is_empty() { &[Order::Follow] } else { &orders }, &terms)
-    }
-}
-
-fn target(text: &str) -> Result<Target, &'static str> {
-    let wrong = "write it as redis://10.0.0.4:6379, or as d=redis://10.0.0.4:6379 to name the shard; repeat --to for each server";
-    let (name, url) =
-        text.split_once('=').filter(|(name, _)| StaticShard::is_name(name)).map_or((None, text), |(name, url)| (Some(name), url));
-    if let Some(address) = NodeAddr::socket(url.strip_prefix("unix:").unwrap_or(url)) {
-        let name = name.ok_or("give a socket a name, as d=unix:/run/redis.sock")?.to_owned();
-        return Ok(Target { shard: StaticShard { name, address, sentinel: None, slots: Vec::new() }, is_tls: None });
-    }
-    let (is_tls, server) = match url.split_once("://") {
-        Some((_, rest)) if rest.contains('@') => {
-            return Err("each weft needs the login, so put it into their file: under `upstream.overrides` if it differs from `upstream`");
-        }
-        Some(("redis" | "valkey", rest)) => (Some(false), rest),
-        Some(("rediss" | "valkeys", rest)) => (Some(true), rest),
-        Some(_) => return Err(wrong),
-        None => (None, url),
-    };
-    let server = server.strip_suffix("/0").or(server.strip_suffix('/')).unwrap_or(server);
-    let has_port = server.rsplit(']').next().is_some_and(|end| end.contains(':'));
-    let server = if has_port || is_tls.is_none() { server.to_owned() } else { format!("{server}:6379") };
-    // The beginning and the end of a long host tell most.
-    let plain = server.replace(|c: char| !c.is_ascii_alphanumeric() && c != '.', "-");
-    let plain = if plain.len() > 64 { format!("{}-{}", &plain[..48], &plain[plain.len() - 15..]) } else { plain };
-    let shard = shard(&format!("{}={server}", name.unwrap_or(&plain))).ok().filter(|_| !server.contains(['/', '?'])).ok_or(wrong)?;
-    Ok(Target { shard, is_tls })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_target_is_a_url_with_or_without_a_name() {
-        let read = |text| target(text).map(|Target { shard, is_tls }| format!("{} {} {is_tls:?}", shard.name, shard.address));
-        assert_eq!(read("redis://h.example/").as_deref(), Ok("h.example-6379 h.example:6379 Some(false)"));
-        assert_eq!(read("d=rediss://[::1]:7000/0").as_deref(), Ok("d [::1]:7000 Some(true)"));
-        assert_eq!(read("d=main@s:1,t:2").as_deref(), Ok("d s:1 None"));
-        for wrong in ["", "h", "http://h:1", "redis://h:1/3", "redis://u:p=q@h:1", "redis://a:1,redis://b:1", "redis://"] {
-            assert!(read(wrong).is_err(), "{wrong}");
-        }
     }
 }

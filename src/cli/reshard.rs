@@ -2,14 +2,14 @@
 
 use clap::{ArgGroup, Args};
 use weft_ops::Accepted;
+use weft_ops::migrate::Target;
 use weft_ops::reshard::{Order, Pace};
 use weft_settings::affinity::{Edit, Entry};
-use weft_settings::config::{Config, SentinelConfig, StaticShard, TopologyConfig};
-use weft_settings::node_addr::NodeAddr;
+use weft_settings::config::{Config, TopologyConfig};
 use weft_shards::topology::layout::Change;
 
 use super::source::Source;
-use super::time;
+use super::{servers, time};
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("change").multiple(true)), group(ArgGroup::new("control").conflicts_with("change")))]
@@ -17,9 +17,9 @@ use super::time;
 pub(super) struct ReshardArgs {
     #[command(flatten)]
     pub(super) source: Source,
-    /// Add an empty server as a shard; with Sentinel, NAME=MASTER@SENTINEL,SENTINEL
-    #[arg(long, value_name = "NAME=HOST:PORT", value_parser = shard, groups = ["change", "order"])]
-    add: Vec<StaticShard>,
+    /// Add an empty server as a shard; also as NAME=URL, or with Sentinel as NAME=MASTER@SENTINEL,SENTINEL
+    #[arg(long, value_name = "NAME=HOST:PORT", value_parser = servers::added, groups = ["change", "order"])]
+    add: Vec<Target>,
     /// Remove a shard, and move its keys to the others
     #[arg(long, value_name = "NAME", groups = ["change", "order"])]
     remove: Vec<String>,
@@ -69,13 +69,17 @@ pub(super) struct ReshardArgs {
 }
 
 impl ReshardArgs {
-    pub(super) fn run(mut self, config: &'static Config) -> anyhow::Result<()> {
+    pub(super) fn run(self, config: &'static Config) -> anyhow::Result<()> {
+        let mut add = Vec::new();
+        for target in self.add {
+            target.ensure_fits(&config.upstream)?;
+            add.push(target.shard);
+        }
         if let TopologyConfig::Static(file) = &config.topology {
-            let sentinels = self.add.iter_mut().filter_map(|shard| shard.sentinel.as_mut());
+            let sentinels = add.iter_mut().filter_map(|shard| shard.sentinel.as_mut());
             sentinels.for_each(|sentinel| *sentinel = file.other_sentinels(sentinel.master.clone(), sentinel.sentinels.clone()));
         }
-        let change =
-            Change { add: self.add, remove: self.remove, weights: self.weights, affinity: Edit::new(self.affinity, self.remove_affinity) };
+        let change = Change { add, remove: self.remove, weights: self.weights, affinity: Edit::new(self.affinity, self.remove_affinity) };
         let order = match () {
             () if self.status => Order::Status,
             () if self.pause => Order::Pause,
@@ -88,20 +92,6 @@ impl ReshardArgs {
         let accepted = Accepted::of(&self.accept);
         weft_ops::reshard::run(config, order, Pace { rate: self.rate, hold_ms: self.hold_ms, deletes_strays: self.delete_strays, accepted })
     }
-}
-
-pub(super) fn shard(text: &str) -> Result<StaticShard, &'static str> {
-    let wrong = "write it as d=10.0.0.4:6379, with a name of letters, digits, `_`, `.` or `-`";
-    let (name, server) = text.split_once('=').filter(|(name, _)| StaticShard::is_name(name)).ok_or(wrong)?;
-    // The login of a URL would pass for the name of a master, and be sent to the server as that.
-    if server.contains("://") || server.starts_with(':') {
-        return Err("write it as d=10.0.0.4:6379; wefts log in at each shard as `upstream` of their file says");
-    }
-    let (master, addresses) = server.split_once('@').map_or((None, server), |(master, sentinels)| (Some(master.to_owned()), sentinels));
-    let sentinels: Vec<NodeAddr> = addresses.split(',').map(str::parse).collect::<Result<_, _>>().map_err(|_| wrong)?;
-    let address = sentinels.first().filter(|_| master.is_some() || sentinels.len() == 1).ok_or(wrong)?.clone();
-    let sentinel = master.map(|master| SentinelConfig { master, sentinels, ..SentinelConfig::default() });
-    Ok(StaticShard { name: name.to_owned(), address, sentinel, slots: Vec::new() })
 }
 
 fn weight(text: &str) -> Result<(String, u16), &'static str> {

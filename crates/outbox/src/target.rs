@@ -13,6 +13,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use weft_redis::resp::{Value, elements};
 use weft_settings::config::Secret;
+use weft_settings::node_addr::split_scheme;
 use weft_settings::tls::{ClientSettings, ClientTls, Flaw, Part, ShardName};
 
 use self::connection::{Connection, Stream};
@@ -33,10 +34,9 @@ impl RedisAddress {
     /// # Errors
     /// They cannot be used. The error repeats no value of the URL, since that may have a password.
     pub fn parse(url: &str, tls: ClientSettings) -> Result<Self> {
-        let (is_tls, plain) = match url.split_once("://") {
-            Some(("rediss" | "valkeys", rest)) => (true, format!("redis://{rest}")),
-            Some(_) => (false, url.to_owned()),
-            None => (false, format!("redis://{url}")),
+        let (is_tls, plain) = match split_scheme(url) {
+            Some((is_tls, rest)) => (is_tls == Some(true), format!("redis://{rest}")),
+            None => (false, url.to_owned()),
         };
         let info = plain.as_str().into_connection_info().map_err(|_| anyhow!("this is not the URL of a server"))?;
         if let (ConnectionAddr::Tcp(..), Some((_, query))) = (info.addr(), plain.split_once('?')) {

@@ -78,6 +78,41 @@ impl FromStr for NodeAddr {
     }
 }
 
+/// Whether the scheme of `text` asks for TLS, and what follows it. A text without a scheme says nothing about TLS. `None` for a URL of
+/// something else than a server.
+pub fn split_scheme(text: &str) -> Option<(Option<bool>, &str)> {
+    let Some((scheme, rest)) = text.split_once("://") else { return Some((None, text)) };
+    match &*scheme.to_ascii_lowercase() {
+        "redis" | "valkey" => Some((Some(false), rest)),
+        "rediss" | "valkeys" => Some((Some(true), rest)),
+        _ => None,
+    }
+}
+
+/// A shard's server as people name it: `host:port`, or a URL without a login or a database.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ServerUrl {
+    /// Its host and port.
+    pub address: NodeAddr,
+    /// Whether its scheme asks for TLS.
+    pub is_tls: Option<bool>,
+}
+
+impl FromStr for ServerUrl {
+    type Err = NotAnAddress;
+
+    fn from_str(text: &str) -> Result<Self, NotAnAddress> {
+        let (is_tls, server) = split_scheme(text).ok_or(NotAnAddress)?;
+        let server = server.strip_suffix("/0").or(server.strip_suffix('/')).unwrap_or(server);
+        if server.contains(['/', '?', '#', '@', ',']) {
+            return Err(NotAnAddress);
+        }
+        let has_port = server.rsplit(']').next().is_some_and(|end| end.contains(':'));
+        let address = if has_port || is_tls.is_none() { server.parse() } else { format!("{server}:6379").parse() }?;
+        Ok(Self { address, is_tls })
+    }
+}
+
 impl serde::Serialize for NodeAddr {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)

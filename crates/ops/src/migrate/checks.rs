@@ -9,7 +9,7 @@ use weft_doctor::{Finding, find_shards};
 use weft_redis::slot::Slot;
 use weft_routing::route::is_internal;
 use weft_routing::slot_map::Mode;
-use weft_settings::config::{ClusterConfig, Config, StaticConfig, StaticShard, TopologyConfig};
+use weft_settings::config::{ClusterConfig, Config, StaticConfig, StaticShard, TopologyConfig, UpstreamConfig};
 use weft_shards::topology::layout::{Cluster, KEY, Layout, Member, SEAL, Side, key_in};
 use weft_shards::topology::{Extent, ServerFacts, Topology, cluster_map, introduce};
 
@@ -30,6 +30,21 @@ pub struct Target {
     pub shard: StaticShard,
     /// Whether its URL asks for TLS.
     pub is_tls: Option<bool>,
+}
+
+impl Target {
+    /// Checks that its URL agrees with `upstream` about TLS.
+    ///
+    /// # Errors
+    /// It does not.
+    pub fn ensure_fits(&self, upstream: &UpstreamConfig) -> Result<()> {
+        ensure!(
+            upstream.fits_scheme(&self.shard.address, self.is_tls),
+            "the URL of {} does not fit `upstream.tls`; give it its own `tls` under `upstream.overrides`, in the file of each weft",
+            self.shard.address
+        );
+        Ok(())
+    }
 }
 
 /// Begins the migration of `terms`, unless that one is under way.
@@ -159,12 +174,9 @@ async fn trial(fleet: &Fleet, layout: &Layout, terms: &Terms) -> Result<Trial> {
 async fn find(fleet: &Fleet, layout: &Layout, terms: &Terms) -> Result<(Side, TopologyConfig)> {
     let (upstream, file, mut nodes) = (&fleet.config.upstream, &fleet.register.file, 0);
     let mut shards: Vec<StaticShard> = Vec::new();
-    for Target { shard, is_tls } in &terms.to {
-        ensure!(
-            is_tls.is_none_or(|is_tls| is_tls == upstream.at(&shard.address).tls.is_some()),
-            "the URL of {} does not fit `upstream.tls`; give it its own `tls` under `upstream.overrides`, in the file of each weft",
-            shard.address
-        );
+    for target in &terms.to {
+        target.ensure_fits(upstream)?;
+        let shard = &target.shard;
         let is_taken = layout.member(&shard.name).is_some() || shards.iter().any(|other| other.name == shard.name);
         let is_listed = file.shards.iter().any(|other| other.name == shard.name && other.address != shard.address);
         ensure!(!is_taken && !is_listed, "there is a shard `{}` already", shard.name);

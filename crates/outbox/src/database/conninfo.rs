@@ -8,7 +8,8 @@ use percent_encoding::percent_decode_str;
 pub(super) type Pairs = Vec<(String, String)>;
 
 pub(super) fn url_without_scheme(text: &str) -> Option<&str> {
-    text.strip_prefix("postgres://").or_else(|| text.strip_prefix("postgresql://"))
+    let (scheme, rest) = text.split_once("://")?;
+    ["postgres", "postgresql"].iter().any(|known| scheme.eq_ignore_ascii_case(known)).then_some(rest)
 }
 
 /// `None` if the text has neither form.

@@ -31,6 +31,11 @@ pub struct Override {
 }
 
 impl UpstreamConfig {
+    /// Whether a URL of `address`, whose scheme says `is_tls`, agrees with these settings.
+    pub fn fits_scheme(&self, address: &NodeAddr, is_tls: Option<bool>) -> bool {
+        is_tls.is_none_or(|is_tls| is_tls == self.at(address).tls.is_some())
+    }
+
     /// The settings for the server at `address` alone.
     pub fn at(&self, address: &NodeAddr) -> Self {
         let common = Self { overrides: Overrides::default(), ..self.clone() };

@@ -35,7 +35,7 @@ pub(super) fn config(text: &str, file: &str, options: &Options) -> Result<Config
         admin: read.admin(&raw).map_err(|error| options.locate(error))?,
         hand_over: read.hand_over(&raw)?,
         shutdown_delay: read.millis("shutdown_delay_ms", raw.shutdown_delay_ms, 0..=3_600_000, Duration::ZERO)?,
-        topology: read.topology(raw.topology.unwrap_or_default(), affinity, upstream.tls.is_some())?,
+        topology: read.topology(raw.topology.unwrap_or_default(), affinity, &upstream)?,
         transactions: read.transactions(raw.transactions.unwrap_or_default(), upstream.reply_timeout)?,
         upstream,
         sweep: SweepConfig::read_plain(&read, &raw.sweep.unwrap_or_default())?,

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::expansion::escape;
 use super::variables::{self, has_variable, variable};
 use super::{Config, ConfigError, UpstreamConfig};
-use crate::node_addr::NodeAddr;
+use crate::node_addr::{NodeAddr, split_scheme};
 
 /// The variable that stands for `--upstream`.
 pub const UPSTREAM_VARIABLE: &str = "WEFT_UPSTREAM";
@@ -130,12 +130,7 @@ impl Sidecar {
     /// Adds the server at `url`. An error repeats nothing of it, because it may hold a password.
     fn add(&mut self, url: &str) -> Result<(), (&'static str, &'static str)> {
         let wrong = ("not the URL of a server", "write it as redis://host:6379, or rediss://user@host:6379 for TLS and a user");
-        let (is_tls, rest) = match url.split_once("://") {
-            Some(("redis" | "valkey", rest)) => (Some(false), rest),
-            Some(("rediss" | "valkeys", rest)) => (Some(true), rest),
-            Some(_) => return Err(wrong),
-            None => (None, url),
-        };
+        let (is_tls, rest) = split_scheme(url).ok_or(wrong)?;
         if rest.contains('?') {
             return Err(("the URL has a query, and weft takes no options there", "remove it; rediss:// always checks the certificate"));
         }

@@ -105,6 +105,24 @@ fn each_time_and_each_size_takes_a_unit() {
 }
 
 #[test]
+fn an_address_may_be_a_url_that_agrees_about_tls() {
+    let fixed = |address: &str| format!("topology: {{static: {{shards: [{{name: a, address: '{address}'}}]}}}}");
+    let parse = |text: &str| Config::parse(text, "proxy.yaml").unwrap();
+    for (url, plain) in [("redis://h:1", "h:1"), ("Valkey://h/0", "h:6379"), ("REDIS://[::1]/", "[::1]:6379")] {
+        assert_eq!(parse(&fixed(url)), parse(&fixed(plain)), "{url}");
+    }
+    assert_eq!(parse("topology: {cluster: {seeds: ['redis://h:1']}}"), parse("topology: {cluster: {seeds: ['h:1']}}"));
+    for (url, problem) in [
+        ("rediss://h:1", "does not fit `upstream.tls`"),
+        ("redis://h:1/3", "without a database"),
+        ("http://h:1", "not the URL of a server"),
+        ("redis://user@h:1", "a user or a password"),
+    ] {
+        assert!(error_of(&fixed(url)).contains(problem), "{url}");
+    }
+}
+
+#[test]
 fn a_cluster_needs_only_seeds() {
     let config = Config::parse("topology: {cluster: {seeds: ['a:1', '[::1]:2']}}", "proxy.yaml").unwrap();
     let seeds = vec!["a:1".parse().unwrap(), "[::1]:2".parse().unwrap()];

@@ -7,8 +7,10 @@ use crate::affinity::{self, Rule};
 use crate::config::raw::{RawCluster, RawConfig, RawSentinel, RawShard, RawSlots, RawStatic, RawTopology};
 use crate::config::slots::{self, Flaw};
 use crate::config::value::Text;
-use crate::config::{ClusterConfig, ConfigError, Endpoint, Login, SentinelConfig, StaticConfig, StaticShard, TopologyConfig};
-use crate::node_addr::NodeAddr;
+use crate::config::{
+    ClusterConfig, ConfigError, Endpoint, Login, SentinelConfig, StaticConfig, StaticShard, TopologyConfig, UpstreamConfig,
+};
+use crate::node_addr::{NodeAddr, ServerUrl};
 use crate::ring::{Char, Distribution, Hash, Pool};
 
 impl Reader<'_> {
@@ -37,10 +39,10 @@ impl Reader<'_> {
         Ok(rules.collect::<Result<Vec<_>, _>>()?.concat())
     }
 
-    pub(super) fn topology(&self, raw: RawTopology, affinity: Vec<Rule>, has_tls: bool) -> Result<TopologyConfig, ConfigError> {
+    pub(super) fn topology(&self, raw: RawTopology, affinity: Vec<Rule>, upstream: &UpstreamConfig) -> Result<TopologyConfig, ConfigError> {
         match (raw.cluster, raw.fixed) {
-            (Some(cluster), None) => self.cluster(cluster).map(TopologyConfig::Cluster),
-            (None, Some(fixed)) => self.fixed(fixed, affinity, has_tls).map(TopologyConfig::Static),
+            (Some(cluster), None) => self.cluster(cluster, upstream).map(TopologyConfig::Cluster),
+            (None, Some(fixed)) => self.fixed(fixed, affinity, upstream).map(TopologyConfig::Static),
             (None, None) => {
                 let remedy = "name a Redis Cluster under `topology.cluster`, or single servers under `topology.static`";
                 Err(self.fail("topology", "no shards are named".into(), remedy.into()))
@@ -49,13 +51,13 @@ impl Reader<'_> {
         }
     }
 
-    fn cluster(&self, raw: RawCluster) -> Result<ClusterConfig, ConfigError> {
+    fn cluster(&self, raw: RawCluster, upstream: &UpstreamConfig) -> Result<ClusterConfig, ConfigError> {
         let key = "topology.cluster.seeds";
         let seeds = raw.seeds.unwrap_or_default();
         if seeds.is_empty() {
             return Err(self.fail(key, "no node is named".into(), "name at least one, as [127.0.0.1:7001]".into()));
         }
-        let seeds = seeds.iter().enumerate().map(|(index, text)| self.address(&format!("{key}[{index}]"), text));
+        let seeds = seeds.iter().enumerate().map(|(index, text)| self.server(&format!("{key}[{index}]"), text, upstream));
         let databases = self.size("topology.cluster.databases", raw.databases, 1..=64, 1)?;
         Ok(ClusterConfig {
             databases: u16::try_from(databases).unwrap_or(u16::MAX),
@@ -69,7 +71,7 @@ impl Reader<'_> {
         })
     }
 
-    fn fixed(&self, raw: RawStatic, affinity: Vec<Rule>, has_tls: bool) -> Result<StaticConfig, ConfigError> {
+    fn fixed(&self, raw: RawStatic, affinity: Vec<Rule>, upstream: &UpstreamConfig) -> Result<StaticConfig, ConfigError> {
         let key = "topology.static.shards";
         let databases = self.size("topology.static.databases", raw.databases, 1..=16384, StaticConfig::DATABASES.into())?;
         let default_database = self.size("topology.static.default_database", raw.default_database, 0..=databases - 1, 0)? as u32;
@@ -80,7 +82,7 @@ impl Reader<'_> {
             let problem = format!("{} shards are named", raw.len());
             return Err(self.fail(key, problem, format!("name 1 to {SHARDS_MAX}, as - {{name: a, address: 127.0.0.1:7001}}")));
         }
-        let shards = raw.iter().enumerate().map(|(index, shard)| self.shard(&format!("{key}[{index}]"), shard));
+        let shards = raw.iter().enumerate().map(|(index, shard)| self.shard(&format!("{key}[{index}]"), shard, upstream));
         let shards: Vec<StaticShard> = shards.collect::<Result<_, _>>()?;
         self.must_be_unique(key, "name", shards.iter().map(|shard| shard.name.clone()))?;
         self.must_be_unique(
@@ -92,7 +94,7 @@ impl Reader<'_> {
             }),
         )?;
         self.must_cover(key, &shards)?;
-        if let Some(index) = shards.iter().position(|shard| has_tls && shard.address.path().is_some()) {
+        if let Some(index) = shards.iter().position(|shard| upstream.tls.is_some() && shard.address.path().is_some()) {
             let problem = "a server speaks no TLS at a unix socket".into();
             return Err(self.fail(&format!("{key}[{index}].address"), problem, "write host:port, or remove `upstream.tls`".into()));
         }
@@ -158,7 +160,7 @@ impl Reader<'_> {
         Ok(given(raw.hash_char, Char::Signed))
     }
 
-    fn shard(&self, key: &str, raw: &RawShard) -> Result<StaticShard, ConfigError> {
+    fn shard(&self, key: &str, raw: &RawShard, upstream: &UpstreamConfig) -> Result<StaticShard, ConfigError> {
         let missing =
             |what: &str| self.fail(key, format!("a shard without {what}"), "write it as {name: a, address: 127.0.0.1:7001}".into());
         let Text(name) = raw.name.clone().ok_or_else(|| missing("a name"))?;
@@ -171,7 +173,7 @@ impl Reader<'_> {
             (Some(address), None) if let Ok(Endpoint::Unix(path)) = address.parse() => NodeAddr::socket(&path).ok_or_else(|| {
                 self.fail(&format!("{key}.address"), "a path with a colon or a blank".into(), "write it as unix:/run/redis.sock".into())
             })?,
-            (Some(address), None) => self.address(&format!("{key}.address"), address)?,
+            (Some(address), None) => self.server(&format!("{key}.address"), address, upstream)?,
             (None, Some(SentinelConfig { sentinels, .. })) if let Some(first) = sentinels.first() => first.clone(),
             (Some(_), Some(_)) => {
                 let problem = "both `address` and `sentinel` are given".into();
@@ -192,6 +194,21 @@ impl Reader<'_> {
         }
         slots.sort_unstable_by_key(|range| *range.start());
         Ok(StaticShard { name, address, sentinel, slots })
+    }
+
+    /// The address of a shard's server, which may be a URL. `upstream` decides about TLS, so a scheme has to agree with it.
+    fn server(&self, key: &str, text: &str, upstream: &UpstreamConfig) -> Result<NodeAddr, ConfigError> {
+        if !text.contains("://") || text.contains('@') {
+            return self.address(key, text);
+        }
+        let ServerUrl { address, is_tls } = text.parse().map_err(|_| {
+            self.fail(key, "not the URL of a server".into(), "write it as redis://host:6379, without a database or options".into())
+        })?;
+        if !upstream.fits_scheme(&address, is_tls) {
+            let remedy = "rediss:// needs `upstream.tls: true`, and redis:// needs it off; `upstream.overrides` sets it for single servers";
+            return Err(self.fail(key, "the URL does not fit `upstream.tls`".into(), remedy.into()));
+        }
+        Ok(address)
     }
 
     fn sentinel(&self, key: &str, raw: &RawSentinel) -> Result<SentinelConfig, ConfigError> {
