@@ -163,11 +163,13 @@ impl Cli {
                 warn_all(&variables::unused_by_dev());
                 crate::dev::run(&args.into())
             }
-            Command::Reshard(args) => args.source.clone().run(|config| args.run(config)),
-            Command::Migrate(args) => args.source.clone().run(|config| args.run(config)),
+            Command::Reshard(args) => args.source.clone().run_change(args.changes_shards(), |config| args.run(config)),
+            Command::Migrate(args) => args.source.clone().run_change(args.changes_shards(), |config| args.run(config)),
             Command::Backup(args) => args.run(),
             Command::Restore(args) => args.run(),
-            Command::DeclareLost { source, shards, apply } => source.run(|config| weft_ops::declare_lost(config, &shards, apply)),
+            Command::DeclareLost { source, shards, apply } => {
+                source.run_change(apply, |config| weft_ops::declare_lost(config, &shards, apply))
+            }
             #[cfg(feature = "outbox")]
             Command::Outbox(command) => command.run(),
         }

@@ -87,6 +87,6 @@ impl RestoreArgs {
             accepted: Accepted::of(&self.accept),
             serve: |config, stop| Box::pin(weft_proxy::server::serve_within(config, stop)),
         };
-        self.source.run(|config| weft_ops::backup::restore(config, &order))
+        self.source.run_change(!self.dry_run, |config| weft_ops::backup::restore(config, &order))
     }
 }

@@ -60,6 +60,10 @@ pub(super) struct MigrateArgs {
 }
 
 impl MigrateArgs {
+    pub(super) fn changes_shards(&self) -> bool {
+        !self.to.is_empty() || self.resume || self.switch || self.back || self.finish || self.cancel
+    }
+
     pub(super) fn run(self, config: &'static Config) -> anyhow::Result<()> {
         let flags = [self.verify, self.switch, self.back, self.finish, self.cancel, self.status];
         let all = [Order::Verify, Order::Switch, Order::Back, Order::Finish, Order::Cancel, Order::Status];

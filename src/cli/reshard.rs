@@ -69,6 +69,10 @@ pub(super) struct ReshardArgs {
 }
 
 impl ReshardArgs {
+    pub(super) fn changes_shards(&self) -> bool {
+        !self.status && !self.dry_run
+    }
+
     pub(super) fn run(self, config: &'static Config) -> anyhow::Result<()> {
         let mut add = Vec::new();
         for target in self.add {

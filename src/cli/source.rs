@@ -71,9 +71,23 @@ impl Source {
         command(config).map_err(|error| origin.locate(config, error))
     }
 
-    /// The default file goes before the variables: a script that restores by that file must not reach the shards of its environment.
+    /// Like [`run`](Self::run), but if the command `changes_shards`, it must be clear which ones are meant.
+    pub(super) fn run_change(&self, changes_shards: bool, command: impl FnOnce(&'static Config) -> Result<()>) -> Result<()> {
+        if changes_shards && self.uses_default_file() && std::env::var_os(UPSTREAM_VARIABLE).is_some() {
+            let problem = format!("./{DEFAULT_FILE} names shards too, and this command would change them");
+            let remedy = format!("choose with --config {DEFAULT_FILE}, or with --upstream");
+            bail!(ConfigError::new(UPSTREAM_VARIABLE, None, "", problem, remedy));
+        }
+        self.run(command)
+    }
+
+    fn uses_default_file(&self) -> bool {
+        self.config.is_none() && self.upstream.is_empty() && Path::new(DEFAULT_FILE).symlink_metadata().is_ok()
+    }
+
+    /// The default file goes before the variables.
     fn origin_or_default_file(&self) -> Result<Origin, ConfigError> {
-        if self.config.is_some() || !self.upstream.is_empty() || Path::new(DEFAULT_FILE).symlink_metadata().is_err() {
+        if !self.uses_default_file() {
             return self.origin();
         }
         if std::env::var_os(UPSTREAM_VARIABLE).is_some() {

@@ -131,7 +131,11 @@ fn every_command_takes_the_options_and_the_variables() {
         format!("{}upstream: {{password: sesame}}", file_of(&format!("{{name: a, address: '{target}'}}"))),
     )
     .unwrap();
-    must_tell("restore --from b", 0, "using ./proxy.yaml and not WEFT_UPSTREAM");
+    must_tell("reshard --status", 0, "using ./proxy.yaml and not WEFT_UPSTREAM");
+    for change in ["restore --from b", "reshard --forget", "migrate --cancel", "declare-lost a --apply"] {
+        must_tell(change, 64, "WEFT_UPSTREAM: ./proxy.yaml names shards too");
+    }
+    must_tell("restore --from b --config proxy.yaml", 0, "1 key restored");
     clients[1].must_bulk("GET k", "v");
 
     let (dead, _reservation) = reserved_port();
