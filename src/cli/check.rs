@@ -97,7 +97,12 @@ impl DoctorArgs {
     pub(super) fn run(&self) -> Result<()> {
         let origin = self.source.origin()?;
         let report = match origin.load() {
-            Ok(config) => weft_ops::diagnose::run(Box::leak(Box::new(for_command(config))))?,
+            Ok(config) => {
+                let running = Running::new(for_command(config), origin.file(), |_| {});
+                // No weft would start with a wrong ACL file, however well the shards are.
+                weft_proxy::server::check(&running).map_err(|error| origin.locate(running.current(), error.into()))?;
+                weft_ops::diagnose::run(running.current())?
+            }
             Err(error) if error.is::<ConfigError>() => return Err(error),
             Err(error) => Report::unreachable(&error),
         };

@@ -123,6 +123,16 @@ fn an_option_for_a_time_takes_a_unit() {
 }
 
 #[test]
+fn the_doctor_fails_for_an_acl_file_with_which_weft_would_not_start() {
+    let shards = Shards::fixed(Flavor::main(), 1);
+    let operator = Operator::with(&format!("topology: {}\nacl_file: users.acl", shards.topology()));
+    fs::write(operator.path("users.acl"), "user app on >sesame +@all\n").unwrap();
+    operator.must_run("doctor --config proxy.yaml");
+    fs::write(operator.path("users.acl"), "user app on >sesame +@nonsense\n").unwrap();
+    must_refuse(&operator, "doctor --config proxy.yaml", "users.acl");
+}
+
+#[test]
 fn acl_and_pem_files_from_windows_are_read() {
     let shards = Shards::fixed(Flavor::main(), 1);
     let authority = Authority::new();
