@@ -275,7 +275,7 @@ lint: ## Check formatting, clippy, the documentation's links, the shell and Lua 
 	cargo clippy --all-targets --features all-tests -- --deny warnings
 	RUSTDOCFLAGS='--deny warnings' cargo doc --no-deps --document-private-items
 	shellcheck $(SCRIPTS)
-	luacheck --quiet crates/txn/src/protocol/lua crates/txn/src/chain crates/txn/src/keyspace crates/scripts/src/copy/page.lua crates/proxy/src/execute crates/proxy/src/tracking $(addprefix crates/scripts/src/sandbox/lua/,sandbox.lua notes.lua acl lib scope)
+	luacheck --quiet crates/txn/src/protocol/lua crates/txn/src/chain crates/txn/src/keyspace crates/copies/src/copy/page.lua crates/copies/src/notes.lua crates/proxy/src/execute crates/proxy/src/tracking $(addprefix crates/scripts/src/sandbox/lua/,sandbox.lua acl lib scope)
 	@$(MAKE) --silent $(RUFF) $(TARGET_DIR)/mypy/bin/mypy $(TARGET_DIR)/tsc/package-lock.json
 	$(RUFF) check
 	MYPYPATH=tests/support:tests/applications:benches/advise $(TARGET_DIR)/mypy/bin/mypy --strict --allow-untyped-calls --follow-imports silent --cache-dir $(TARGET_DIR)/mypy/cache benches/advise benches/migrate benches/outbox benches/queues benches/replay benches/scripts examples tests/applications/replayed.py

@@ -97,6 +97,13 @@ const LAYERS: &[(&str, &str)] = &[
         "protocol send state policy outcome failpoint shards one_phase watch::connection watch::protection watch::prepare step recovery wait \
          single chain coordinator group watch hold pop snapshot watch::exec keyspace engine",
     ),
+    ("crates/scripts/src/", "ungrouped sandbox computed"),
+    (
+        "crates/copies/src/",
+        "room copy copy::image profile command computed round partial_copy::hint partial_copy::wanted budget sent notes sandboxed worked \
+         computations call effects partial_copy search as_sent heard copy::written replay copy::trial copy::compute_shard copy::fetch group \
+         sort steps muted_errors runs compute",
+    ),
     (
         PROXY,
         "clients errors catalogue weight queue writer window barrier departed paused pubsub monitor scripts tracking blocking execute \

@@ -43,7 +43,7 @@ fn the_manual_grants_each_command_that_the_sandbox_of_scripts_names() {
     let granted = Vec::from_iter(user.split(" +").filter_map(|right| right.split('|').next()));
     let mut client = server.client();
     let sandboxes = [Scope::Declared, Scope::Copies, Scope::Alone].map(|scope| scope.linked(true));
-    for text in sandboxes.iter().map(String::as_str).chain([include_str!("../../crates/scripts/src/sandbox/lua/notes.lua")]) {
+    for text in sandboxes.iter().map(String::as_str).chain([include_str!("../../crates/copies/src/notes.lua")]) {
         let is_name = |word: &&str| word.len() > 2 && word.bytes().skip(1).all(|letter| letter.is_ascii_uppercase());
         for name in text.split('\'').filter(is_name).map(str::to_lowercase) {
             let is_command = client.call(&["COMMAND", "INFO", &name]) != Reply::Array(vec![Reply::Nil]);

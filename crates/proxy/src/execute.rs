@@ -24,12 +24,12 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
+use weft_copies::Computations;
 use weft_metrics::WorkerMetrics;
 use weft_redis::acl::User;
 use weft_redis::resp::Proto;
 use weft_routing::plan::{Pending, Plan, Planner};
 use weft_routing::slot_map::SlotMap;
-use weft_scripts::Computations;
 use weft_scripts::sandbox::Caller;
 use weft_settings::config::{Config, Current, Isolation};
 use weft_shards::upstream::Upstreams;

@@ -87,7 +87,7 @@ impl Monitor {
         }
     }
 
-    /// Shows what a script has called on copies: a database and a request, as in [`Notes`](weft_scripts::sandbox::notes::Notes).
+    /// Shows what a script has called on copies: a database and a request, as in [`Notes`](weft_copies::notes::Notes).
     pub(crate) fn show_call(&self, db: &[u8], request: &Bytes) {
         let db = std::str::from_utf8(db).ok().and_then(|db| db.parse().ok());
         let words = Value::parse(request).ok().and_then(|request| Some(request.items()?.iter().filter_map(Value::text).cloned().collect()));

@@ -10,9 +10,9 @@
 //!   those of their groups ([`affinity`](weft_settings::affinity)). These live there too, and the group's lock guards them
 //!   (`crates/txn/src/protocol/part.rs`). Its writes stay unless a command is refused: the sandbox notes before each write how to undo it
 //!   (`sandbox/lua/lib/undo.lua`).
-//! - **Copies.** A script whose keys are on several participants runs on copies of those that it declares ([`compute`](super)). The copies'
+//! - **Copies.** A script whose keys are on several participants runs on copies of those that it declares (`crates/copies`). The copies'
 //!   names replace the keys' names. In the first run other keys count as absent, and questions about all keys stay unanswered. Then weft
-//!   fetches what the script has [noted](self::notes).
+//!   fetches what the script has noted.
 //! - **A single server.** The sandbox only keeps the script from weft's internal keys, and only if the script may reach them
 //!   (`sandbox/lua/scope/alone.lua`). If other pools share the server, it also refuses to list or flush all keys.
 //!
@@ -36,15 +36,13 @@
 //! lines in errors stay the client's. This module also restores the client's digest in errors. A function becomes a script first:
 //! [`source`]. Scripts that are seldom called share one sandbox (`runner`).
 
-pub(super) mod budget;
+mod demand;
 mod link;
-pub(super) mod meter;
-pub mod notes;
+pub mod meter;
 mod proof;
-mod runner;
-pub(super) mod sent;
+pub mod runner;
 pub mod source;
-pub(super) mod text;
+mod text;
 mod token;
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -53,26 +51,20 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use memchr::memmem;
 use weft_redis::acl::User;
-use weft_redis::command::Flags;
 use weft_redis::command::script::{Analysis, split};
-use weft_redis::resp::{Request, error_reply, is_error};
+use weft_redis::resp::{Request, is_error};
 use weft_routing::slot_map::{Mode, ShardId};
 use weft_settings::affinity::Affinity;
-use weft_txn::ExecError;
-use weft_txn::chain::Guarded;
 use weft_txn::protocol::lua_text::{ARGUMENTS, digest, replace};
 pub use weft_txn::protocol::lua_text::{NOBODY, keys_of};
 use weft_txn::protocol::{Participant, internal_keys};
 
-use self::budget::Demand;
+pub use self::demand::Demand;
 pub use self::link::Scope;
 pub use self::proof::proven_reach;
-use self::sent::Recipient;
 use self::source::Source;
 use self::text::{joined, parted};
 pub use self::token::{Refusal, Remedy, Token};
-use crate::search::Limits;
-use crate::{Computations, CrossShardCommand};
 
 /// The code that confines scripts to their declared keys and groups, ready to go before them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -211,7 +203,8 @@ impl SandboxedScript {
         Arc::clone(self.own.get_or_init(|| Arc::new(self.in_own_sandbox())))
     }
 
-    fn in_own_sandbox(&self) -> Self {
+    /// The same script in its own sandbox.
+    pub fn in_own_sandbox(&self) -> Self {
         let text = joined(self.source.text(), &self.sandbox.code(self.is_checked), false);
         Self {
             source: self.source.clone(),
@@ -225,6 +218,11 @@ impl SandboxedScript {
             publishes: self.publishes,
             history: Arc::clone(&self.history),
         }
+    }
+
+    /// How often it has run in the runner, and which shards have its own sandbox.
+    pub fn demand(&self) -> &Demand {
+        &self.history.demand
     }
 
     /// Notes a run. It `has_roamed` if it needed more than its keys and their groups, and has got that on copies.
@@ -325,17 +323,6 @@ impl SandboxedScript {
     }
 }
 
-impl Computations {
-    /// Gives `script` its own sandbox at `shard`, if it has had enough calls in the runner, and the shard has room.
-    pub async fn load_own_sandbox(&self, script: &SandboxedScript, shard: ShardId) {
-        let demand = &script.history.demand;
-        if demand.is_due_at(shard) {
-            let text = || Guarded::new(script.in_own_sandbox().text()).text().clone();
-            Box::pin(self.loader.load(&self.shards, shard, demand, text)).await;
-        }
-    }
-}
-
 /// How a script is called: the sandbox's parameters.
 #[derive(Clone, Debug)]
 pub struct Setting {
@@ -372,7 +359,7 @@ impl Setting {
     }
 
     /// The argument that the script does not see, with its `rights` and the `limit` on its undeclared keys.
-    fn argument(&self, rights: &str, limit: usize) -> Vec<u8> {
+    pub fn argument(&self, rights: &str, limit: usize) -> Vec<u8> {
         let Self { token, position, hidden, db, own, draws, .. } = self;
         // weft hides script calls that name an internal key from MONITOR, so the argument leaves out the common prefix.
         let own = own.strip_prefix(internal_keys::PREFIX).unwrap_or_default();
@@ -380,12 +367,12 @@ impl Setting {
     }
 
     /// The key of its notes, if it runs where its keys are.
-    pub(super) fn notes(&self) -> Bytes {
+    pub fn notes(&self) -> Bytes {
         [&self.own[..], format!("n:{:016x}", self.token.0).as_bytes()].concat().into()
     }
 
     /// The prefix of the copies' names.
-    pub(super) fn copies(&self) -> Bytes {
+    pub fn copies(&self) -> Bytes {
         [&self.own[..], format!("c:{:016x}:", self.token.0).as_bytes()].concat().into()
     }
 }
@@ -400,64 +387,8 @@ pub fn with_hidden(call: &Request, keys: usize, more: &[Bytes]) -> Request {
     Request::new(&words)
 }
 
-/// What `sandbox/lua/scope/copies.lua` gets for one run of a script.
-pub(super) struct Terms {
-    /// Further letters for weft's argument.
-    pub(super) letters: String,
-    /// The budget of the [meter].
-    pub(super) steps_max: usize,
-    pub(super) bytes_max: usize,
-    pub(super) limits: Limits,
-    pub(super) lists: Vec<(&'static str, Vec<Bytes>)>,
-}
-
-/// A request that runs the script of `command`, whose text is `source`, on copies. The script writes notes, so it is the sandbox that keeps
-/// a read-only script from other writes.
-pub(super) fn request(
-    command: &CrossShardCommand,
-    source: &Source,
-    setting: &Setting,
-    terms: Terms,
-    compute_shard: Recipient<'_>,
-) -> Request {
-    let Terms { letters, steps_max, bytes_max, limits, lists } = terms;
-    let (flags, _) = split(source.text());
-    let (is_called_so, says_so) = (command.spec.flags.contains(Flags::READONLY), memmem::find(flags, NO_WRITES).is_some());
-    let is_checked = command.caller.is_some();
-    let own_digest = digest(source.text());
-    let is_in_runner = compute_shard.count_run(&own_digest, source.text(), is_checked);
-    let variant = if is_in_runner { format!("runner {}", digest(flags)) } else { own_digest };
-    let text = || on_copies(source.text(), is_checked, is_in_runner);
-    // A server refuses EVAL_RO for a script that has flags without `no-writes`.
-    let is_refused = is_called_so && !says_so && !flags.is_empty();
-    let [verb, script] = if is_refused { ["EVAL_RO".into(), text()] } else { compute_shard.head(variant, is_checked, text) };
-    let most = limits.undeclared.min(GUESSES_MIN.max(4 * command.keys.len()) + command.listed());
-    let clients: Vec<Bytes> = command.keys.iter().map(|(key, _)| command.request.arg_bytes(key.index as usize)).collect();
-    let (copies, number) = (setting.copies(), |number: usize| Bytes::from(number.to_string()));
-    let mut words = vec![verb, script, number(command.keys.len())];
-    words.extend(clients.iter().map(|key| Bytes::from([&copies[..], key].concat())));
-    let rights = [if is_called_so || says_so { "" } else { "wp" }, if command.is_monitored { "m" } else { "" }, "l", &letters].concat();
-    words.extend(command.caller.as_ref().map(|caller| caller.rights.clone()));
-    words.push(setting.argument(&rights, most).into());
-    let Limits { stand_ins, reads_kept, reads, .. } = limits;
-    words.extend([
-        format!("{steps_max} {} {stand_ins} {reads_kept} {reads}", bytes_max / 1024).into(),
-        number(lists.len() + command.views.len()),
-    ]);
-    for (name, list) in lists {
-        words.extend([Bytes::from(name), number(list.len())].into_iter().chain(list));
-    }
-    for (name, view) in &command.views {
-        words.extend([name.clone(), number(view.len())]);
-        words.extend(view.iter().cloned());
-    }
-    words.extend(command.request.args_from(ARGUMENTS + clients.len()).map(Bytes::copy_from_slice));
-    words.extend(is_in_runner.then(|| runner::argument(source.text(), true)));
-    Request::new(&words)
-}
-
 /// The text of a script for a run on copies. It writes notes there, so the text must allow writes.
-fn on_copies(source: &[u8], is_checked: bool, is_in_runner: bool) -> Bytes {
+pub fn on_copies(source: &[u8], is_checked: bool, is_in_runner: bool) -> Bytes {
     let (flags, code) = split(source);
     let flags = replace(&Bytes::copy_from_slice(flags), NO_WRITES, b"allow-oom");
     let sandbox_code = Scope::Copies.code(is_checked).as_bytes();
@@ -465,39 +396,7 @@ fn on_copies(source: &[u8], is_checked: bool, is_in_runner: bool) -> Bytes {
 }
 
 /// The flag of a read-only script.
-const NO_WRITES: &[u8] = b"no-writes";
-
-/// How many undeclared keys a script may find in one run, or four times its declared keys if that is more. The names in its views come on
-/// top. A script may search for a key that exists, and find it only in the next run.
-const GUESSES_MIN: usize = 4096;
-
-/// A request that the server answers like the call of an unknown script. It has the keys of `command`, so that it goes where they are.
-pub(super) fn unknown(command: &CrossShardCommand, name: impl Fn(&[u8]) -> Bytes) -> Request {
-    let mut words = vec![command.request.arg_bytes(0), Bytes::from(NOBODY), Bytes::from(command.keys.len().to_string())];
-    words.extend(command.keys.iter().map(|(key, _)| name(command.request.arg(key.index as usize))));
-    Request::new(&words)
-}
-
-/// An error of `source` on copies, with the digest or name that the client knows. `is_checked` says whether its caller's rights were checked.
-pub(super) fn in_its_words(error: &Bytes, source: &Source, is_checked: bool) -> Bytes {
-    let digest_of = |is_in_runner| digest(&on_copies(source.text(), is_checked, is_in_runner));
-    let of_runner = digest_of(true);
-    let as_run = if memmem::find(error, of_runner.as_bytes()).is_some() { of_runner } else { digest_of(false) };
-    source.in_its_words(error, &as_run)
-}
-
-/// The error that ends the whole transaction, with nothing of `commands` applied. There is one if a reply is a refusal with `token`, or
-/// says that a user has killed the script. A killed script must not start again, whatever has happened to its keys.
-pub(super) fn final_error(commands: &[CrossShardCommand], replies: &[Bytes], token: Token) -> Option<ExecError> {
-    commands.iter().zip(replies).filter(|(command, _)| command.is_script()).find_map(|(_, reply)| {
-        let text = |error: &[u8]| String::from_utf8_lossy(&error[1..]).trim_end().to_owned();
-        match token.refusal(reply) {
-            Some(Refusal { error, .. }) => Some(ExecError::Rejected(text(&error))),
-            None if !is_error(reply) => None,
-            None => memmem::find(reply, error_reply::SCRIPT_KILLED).map(|_| ExecError::Rejected(text(reply))),
-        }
-    })
-}
+pub const NO_WRITES: &[u8] = b"no-writes";
 
 /// How the sandbox of every version begins.
 const BEGINNING: &[u8] = b"local redis, server, _G, loadstring";

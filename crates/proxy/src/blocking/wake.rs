@@ -5,11 +5,11 @@
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
+use weft_copies::CrossShardCommand;
 use weft_redis::command::{Access, Categories, CommandSpec, KeyRef};
 use weft_redis::resp::Request;
 use weft_routing::plan::Plan;
 use weft_routing::route::{Place, Routed};
-use weft_scripts::CrossShardCommand;
 
 use super::waiters::{Underway, WakeToken};
 use super::{Blocking, SERVING_MAX};

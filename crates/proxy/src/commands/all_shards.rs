@@ -31,12 +31,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use weft_copies::room;
 use weft_metrics::Metrics;
 use weft_redis::command::{Flags, Handling};
 use weft_redis::resp::{Proto, Request, error_reply};
 use weft_routing::plan::Pending;
 use weft_routing::route;
-use weft_scripts::room;
 use weft_shards::upstream::needs_own_conn;
 use weft_txn::{Engine, ExecError};
 

@@ -2,9 +2,9 @@
 
 use std::pin::pin;
 
+use weft_copies::{CrossShardCommand, Search};
 use weft_routing::plan::{Pending, Plan, Way};
 use weft_routing::route::Routed;
-use weft_scripts::{CrossShardCommand, Search};
 use weft_txn::watch::Watch;
 use weft_txn::{Condition, ExecError, Executed, Transaction};
 

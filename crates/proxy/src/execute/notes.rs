@@ -7,8 +7,8 @@ use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use weft_copies::notes::{CALL, DENIED, Message};
 use weft_redis::resp::{Proto, Request, error_reply, is_error};
-use weft_scripts::sandbox::notes::{CALL, DENIED, Message};
 use weft_txn::ExecError;
 
 use crate::execute::Executor;

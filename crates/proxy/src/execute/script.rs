@@ -27,12 +27,13 @@ use std::pin::pin;
 use std::time::Instant;
 
 use bytes::Bytes;
+use weft_copies::CrossShardCommand;
 use weft_redis::acl::User;
 use weft_redis::command;
 use weft_redis::resp::{Request, ServerError, error_reply, is_error};
 use weft_routing::route::{self, Reach, Route, Routed};
+use weft_scripts::computed;
 use weft_scripts::sandbox::{self, Remedy};
-use weft_scripts::{CrossShardCommand, computed};
 use weft_txn::chain::{ChainKind, Form};
 use weft_txn::{ExecError, single};
 

@@ -4,13 +4,13 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use bytes::Bytes;
 use memchr::memmem;
+use weft_copies::CrossShardCommand;
 use weft_redis::acl::User;
 use weft_redis::command::CommandSpec;
 use weft_redis::command::script::Analysis;
 use weft_redis::resp::Request;
 use weft_routing::route::{Reach, Routed};
 use weft_routing::slot_map::SlotMap;
-use weft_scripts::CrossShardCommand;
 use weft_scripts::sandbox::source::Source;
 use weft_scripts::sandbox::{Caller, Sandbox, SandboxedScript, keys_of, proven_reach};
 use weft_settings::affinity::Affinity;

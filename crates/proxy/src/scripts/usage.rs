@@ -6,10 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use foldhash::HashMap;
 use weft_advise::ScriptCalls;
+use weft_copies::{CrossShardCommand, Profile, Search};
 use weft_redis::command::script::Unproven;
 use weft_redis::resp::{ReplyWriter, Request};
 use weft_routing::slot_map::Mode;
-use weft_scripts::{CrossShardCommand, Profile, Search, Ungrouped};
+use weft_scripts::Ungrouped;
 
 use super::group_backoff::{CALLS_MAX, GroupBackoff};
 use crate::clients::call::script_name as name;
@@ -114,7 +115,7 @@ impl Usages {
             usage.runs += search.runs;
             usage.time += time;
             usage.backoff.note_end();
-            usage.profile.get_or_insert_default().add_call(command);
+            usage.profile.get_or_insert_default().add(&command.profile.borrow());
             if apart.is_some() {
                 usage.cross_shard_calls += 1;
                 usage.apart = apart;

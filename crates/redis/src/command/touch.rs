@@ -2,8 +2,8 @@
 //!
 //! | its reader | takes from it |
 //! |---|---|
-//! | `crates/scripts/src/partial_copy.rs` | which elements of a large value a call needs |
-//! | `crates/scripts/src/effects.rs` | which command does the same at commit |
+//! | `crates/copies/src/partial_copy.rs` | which elements of a large value a call needs |
+//! | `crates/copies/src/effects.rs` | which command does the same at commit |
 //! | `crates/scripts/src/sandbox/lua/lib/undo.lua` | what to keep before a write |
 //! | [`effect`](super::effect()) | whether a call has written a key |
 //! | `crates/txn/src/recovery/losses/tally.rs` | which commands only add to a number |

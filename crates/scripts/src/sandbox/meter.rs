@@ -1,6 +1,6 @@
 //! Makes a script count its steps, so that the sandbox can end it.
 //!
-//! A run may get replies that the real data would not give: a [partial copy](crate::partial_copy) lacks elements, an undeclared key counts
+//! A run may get replies that the real data would not give: a partial copy lacks elements, an undeclared key counts
 //! as absent, or an earlier script of the transaction has had such replies. It may loop for ever on them, or fill the memory. A server
 //! cannot kill a script that has written, and gives scripts no hooks. So weft puts calls into the text, and `lua/lib/meter.lua` keeps the
 //! budget.

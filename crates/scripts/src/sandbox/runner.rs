@@ -3,7 +3,7 @@
 //! A server keeps each text that it has compiled, and a sandbox takes a few hundred KB there. Some clients put their values into the text,
 //! and would fill the server. So a script begins in the *runner*: a sandbox that gets the script as its last argument, and compiles it at
 //! each call. When that has cost about as much as compiling a sandbox, the script gets one of its own, within a
-//! [budget](super::budget).
+//! budget (`crates/copies/src/budget.rs`).
 
 use bytes::Bytes;
 use weft_redis::command::script::split;
@@ -17,7 +17,7 @@ pub(super) fn text(flags: &[u8], sandbox_code: &[u8]) -> Bytes {
 }
 
 /// The argument that makes a runner run `source`. Its lines keep their numbers.
-pub(super) fn argument(source: &[u8], is_metered: bool) -> Bytes {
+pub fn argument(source: &[u8], is_metered: bool) -> Bytes {
     let (flags, _) = split(source);
     let text = joined(source, call_of_sandbox().as_bytes(), is_metered);
     text.slice(flags.len().saturating_sub(1)..)

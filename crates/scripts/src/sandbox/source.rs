@@ -45,7 +45,7 @@ impl Source {
     }
 
     /// Restores the client's name in `error`, from a server that knows the text as `as_run`.
-    pub(crate) fn in_its_words(&self, error: &Bytes, as_run: &str) -> Bytes {
+    pub fn in_its_words(&self, error: &Bytes, as_run: &str) -> Bytes {
         match &self.function {
             None => replace(error, as_run.as_bytes(), digest(&self.text).as_bytes()),
             Some(name) => {

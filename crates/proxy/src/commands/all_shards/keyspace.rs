@@ -20,11 +20,11 @@
 
 use bytes::Bytes;
 use futures::future::try_join_all;
+use weft_copies::room;
 use weft_redis::command::Survey;
 use weft_redis::resp::{Proto, ReplyWriter, Request, Value, elements, error_reply};
 use weft_routing::route;
 use weft_routing::slot_map::{ShardId, SlotMap};
-use weft_scripts::room;
 use weft_txn::scan::{Holder, Scan, Step, option};
 use weft_txn::{Engine, ExecError, Filter, Listing};
 

@@ -1,4 +1,4 @@
-//! Runs commands and scripts on copies of their keys. [`weft_scripts`] computes the result. This module finds the texts of the scripts, and
+//! Runs commands and scripts on copies of their keys. [`weft_copies`] computes the result. This module finds the texts of the scripts, and
 //! gives them the undeclared keys that they turn out to need.
 //!
 //! An EVALSHA whose script weft does not have gets a server's answer to an unknown script. The text of a function comes from a shard.
@@ -8,13 +8,14 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use weft_copies::notes::Message;
+use weft_copies::{CrossShardCommand, Lacking, Search, share_keys};
 use weft_metrics::Limit;
 use weft_redis::command::script::Analysis;
 use weft_redis::resp::{Proto, error_reply};
 use weft_routing::route;
 use weft_routing::slot_map::ShardId;
-use weft_scripts::sandbox::notes::Message;
-use weft_scripts::{CrossShardCommand, Lacking, Search, Ungrouped, share_keys};
+use weft_scripts::Ungrouped;
 use weft_settings::config::MultiKey;
 use weft_txn::hold::Turn;
 use weft_txn::watch::Watch;

@@ -7,11 +7,11 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use weft_copies::{CrossShardCommand, Search};
 use weft_metrics::Counter;
 use weft_redis::resp::Proto;
 use weft_routing::plan::Plan;
 use weft_routing::route::Place;
-use weft_scripts::{CrossShardCommand, Search};
 use weft_shards::upstream::reply_room;
 use weft_txn::hold::{GroupFailure, HeldWork, Hold};
 use weft_txn::{ExecError, Executed};

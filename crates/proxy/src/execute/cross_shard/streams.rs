@@ -13,11 +13,11 @@ use std::pin::pin;
 
 use bytes::Bytes;
 use tokio::time::Instant;
+use weft_copies::Search;
 use weft_redis::command::{self, Access, CommandSpec, KeyRef, Keys};
 use weft_redis::resp::{Proto, ReplyWriter, Request, Value, elements, error_reply, is_error, is_option};
 use weft_routing::plan::{Placed, Way};
 use weft_routing::route::{Place, Reach, Routed};
-use weft_scripts::Search;
 use weft_txn::hold::Hold;
 use weft_txn::protocol::denial::is_denial;
 use weft_txn::watch::expiry::without_revivals;

@@ -3,8 +3,8 @@
 //! Each is too small for its client's claim, but all clients may wait for one key. So the requests of a worker count together, and one that
 //! does not fit is refused before it has done anything.
 
+use weft_copies::CrossShardCommand;
 use weft_redis::resp::error_reply;
-use weft_scripts::CrossShardCommand;
 use weft_txn::ExecError;
 
 use crate::clients::budget::{FREE_BYTES, Kept};

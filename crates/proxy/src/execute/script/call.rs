@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use weft_copies::notes::{Message, Notes};
 use weft_metrics::Counter;
 use weft_redis::command;
 use weft_redis::command::script::Analysis;
 use weft_redis::resp::Request;
 use weft_routing::route::{Reach, Routed};
-use weft_scripts::sandbox::notes::{Message, Notes};
 use weft_scripts::sandbox::source::Source;
 use weft_scripts::sandbox::{Remedy, SandboxedScript, Setting, Token, keys_of, proven_reach};
 use weft_scripts::{Ungrouped, computed};

@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use weft_copies::notes::Message;
 use weft_redis::resp::{Proto, Request, error_reply};
-use weft_scripts::sandbox::notes::Message;
 use weft_txn::chain::{self, ChainKind, ChainTerms, Form, Link, LinkResult, held};
 use weft_txn::{ExecError, TxnId};
 

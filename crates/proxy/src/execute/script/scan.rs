@@ -7,9 +7,9 @@
 //! end of the scan. So if such a proxy may exist when a scan begins, the sandbox gets all names for each page, and answers as 0.6.0 does.
 
 use bytes::Bytes;
+use weft_copies::room;
 use weft_redis::resp::{Proto, Request, Value};
 use weft_routing::slot_map::ShardId;
-use weft_scripts::room;
 use weft_txn::scan::{FIRST_SCRIPT_CURSOR, Holder, Step};
 use weft_txn::{ExecError, Filter};
 

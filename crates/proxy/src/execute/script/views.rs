@@ -4,10 +4,10 @@
 //! again with it. As outside scripts, the shards do not answer at the same instant, and weft's own keys are hidden.
 
 use bytes::Bytes;
+use weft_copies::room;
 use weft_redis::resp::{Proto, Request, Value};
 use weft_routing::route;
 use weft_routing::slot_map::{ShardId, SlotMap};
-use weft_scripts::room;
 use weft_txn::{ExecError, Filter};
 
 use super::scan::number;

@@ -4,6 +4,7 @@ use std::hash::BuildHasher as _;
 
 use foldhash::fast::FixedState;
 use smallvec::SmallVec;
+use weft_copies::CrossShardCommand;
 use weft_redis::command::Handling;
 use weft_redis::command::script::KeyName;
 use weft_redis::resp::is_error;
@@ -11,7 +12,7 @@ use weft_routing::order::profile::{Profile, UnitKind};
 use weft_routing::plan::{Plan, Way};
 use weft_routing::route::Routed;
 use weft_routing::slot_map::SlotMap;
-use weft_scripts::{CrossShardCommand, computed};
+use weft_scripts::computed;
 use weft_txn::{Condition, chain, part};
 
 use crate::execute::script::call::{ScriptCall, may_publish};

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use smallvec::SmallVec;
 use tokio::sync::{Notify, watch};
-use weft_scripts::sandbox::notes::Message;
+use weft_copies::notes::Message;
 use weft_txn::{ExecError, combine_writes};
 
 use crate::execute::{Executor, notes};

@@ -1,0 +1,114 @@
+//! The call of a script on copies as the compute shard gets it, and the errors with which it may end.
+
+use bytes::Bytes;
+use memchr::memmem;
+use weft_redis::command::Flags;
+use weft_redis::command::script::split;
+use weft_redis::resp::{Request, error_reply, is_error};
+use weft_scripts::sandbox::source::Source;
+use weft_scripts::sandbox::{NO_WRITES, Refusal, Setting, Token, on_copies, runner};
+use weft_txn::ExecError;
+use weft_txn::protocol::lua_text::{ARGUMENTS, NOBODY, digest};
+
+use crate::command::CrossShardCommand;
+use crate::sent::Recipient;
+
+/// How far a script may go in one run without the keys that it uses.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Limits {
+    /// How many undeclared keys it may find.
+    pub undeclared: usize,
+    /// How many of these, the first ones, may get stand-ins.
+    pub stand_ins: usize,
+    /// After more reads of keys that it lacks, the run is cut. Then only the keys up to read number `reads_kept` are fetched.
+    pub reads: usize,
+    pub reads_kept: usize,
+}
+
+/// What `crates/scripts/src/sandbox/lua/scope/copies.lua` gets for one run of a script.
+pub(crate) struct Terms {
+    /// Further letters for weft's argument.
+    pub(crate) letters: String,
+    /// The budget of the [meter](weft_scripts::sandbox::meter).
+    pub(crate) steps_max: usize,
+    pub(crate) bytes_max: usize,
+    pub(crate) limits: Limits,
+    pub(crate) lists: Vec<(&'static str, Vec<Bytes>)>,
+}
+
+/// A request that runs the script of `command`, whose text is `source`, on copies. The script writes notes, so it is the sandbox that keeps
+/// a read-only script from other writes.
+pub(crate) fn request(
+    command: &CrossShardCommand,
+    source: &Source,
+    setting: &Setting,
+    terms: Terms,
+    compute_shard: Recipient<'_>,
+) -> Request {
+    let Terms { letters, steps_max, bytes_max, limits, lists } = terms;
+    let (flags, _) = split(source.text());
+    let (is_called_so, says_so) = (command.spec.flags.contains(Flags::READONLY), memmem::find(flags, NO_WRITES).is_some());
+    let is_checked = command.caller.is_some();
+    let own_digest = digest(source.text());
+    let is_in_runner = compute_shard.count_run(&own_digest, source.text(), is_checked);
+    let variant = if is_in_runner { format!("runner {}", digest(flags)) } else { own_digest };
+    let text = || on_copies(source.text(), is_checked, is_in_runner);
+    // A server refuses EVAL_RO for a script that has flags without `no-writes`.
+    let is_refused = is_called_so && !says_so && !flags.is_empty();
+    let [verb, script] = if is_refused { ["EVAL_RO".into(), text()] } else { compute_shard.head(variant, is_checked, text) };
+    let most = limits.undeclared.min(GUESSES_MIN.max(4 * command.keys.len()) + command.listed());
+    let clients: Vec<Bytes> = command.keys.iter().map(|(key, _)| command.request.arg_bytes(key.index as usize)).collect();
+    let (copies, number) = (setting.copies(), |number: usize| Bytes::from(number.to_string()));
+    let mut words = vec![verb, script, number(command.keys.len())];
+    words.extend(clients.iter().map(|key| Bytes::from([&copies[..], key].concat())));
+    let rights = [if is_called_so || says_so { "" } else { "wp" }, if command.is_monitored { "m" } else { "" }, "l", &letters].concat();
+    words.extend(command.caller.as_ref().map(|caller| caller.rights.clone()));
+    words.push(setting.argument(&rights, most).into());
+    let Limits { stand_ins, reads_kept, reads, .. } = limits;
+    words.extend([
+        format!("{steps_max} {} {stand_ins} {reads_kept} {reads}", bytes_max / 1024).into(),
+        number(lists.len() + command.views.len()),
+    ]);
+    for (name, list) in lists {
+        words.extend([Bytes::from(name), number(list.len())].into_iter().chain(list));
+    }
+    for (name, view) in &command.views {
+        words.extend([name.clone(), number(view.len())]);
+        words.extend(view.iter().cloned());
+    }
+    words.extend(command.request.args_from(ARGUMENTS + clients.len()).map(Bytes::copy_from_slice));
+    words.extend(is_in_runner.then(|| runner::argument(source.text(), true)));
+    Request::new(&words)
+}
+
+/// How many undeclared keys a script may find in one run, or four times its declared keys if that is more. The names in its views come on
+/// top. A script may search for a key that exists, and find it only in the next run.
+const GUESSES_MIN: usize = 4096;
+
+/// A request that the server answers like the call of an unknown script. It has the keys of `command`, so that it goes where they are.
+pub(crate) fn unknown(command: &CrossShardCommand, name: impl Fn(&[u8]) -> Bytes) -> Request {
+    let mut words = vec![command.request.arg_bytes(0), Bytes::from(NOBODY), Bytes::from(command.keys.len().to_string())];
+    words.extend(command.keys.iter().map(|(key, _)| name(command.request.arg(key.index as usize))));
+    Request::new(&words)
+}
+
+/// An error of `source` on copies, with the digest or name that the client knows. `is_checked` says whether its caller's rights were checked.
+pub(crate) fn in_its_words(error: &Bytes, source: &Source, is_checked: bool) -> Bytes {
+    let digest_of = |is_in_runner| digest(&on_copies(source.text(), is_checked, is_in_runner));
+    let of_runner = digest_of(true);
+    let as_run = if memmem::find(error, of_runner.as_bytes()).is_some() { of_runner } else { digest_of(false) };
+    source.in_its_words(error, &as_run)
+}
+
+/// The error that ends the whole transaction, with nothing of `commands` applied. There is one if a reply is a refusal with `token`, or
+/// says that a user has killed the script. A killed script must not start again, whatever has happened to its keys.
+pub(crate) fn final_error(commands: &[CrossShardCommand], replies: &[Bytes], token: Token) -> Option<ExecError> {
+    commands.iter().zip(replies).filter(|(command, _)| command.is_script()).find_map(|(_, reply)| {
+        let text = |error: &[u8]| String::from_utf8_lossy(&error[1..]).trim_end().to_owned();
+        match token.refusal(reply) {
+            Some(Refusal { error, .. }) => Some(ExecError::Rejected(text(&error))),
+            None if !is_error(reply) => None,
+            None => memmem::find(reply, error_reply::SCRIPT_KILLED).map(|_| ExecError::Rejected(text(reply))),
+        }
+    })
+}
