@@ -93,9 +93,7 @@ impl Computations {
     async fn compute_reading(&self, steps: &mut Steps<'_>, job: Job<'_>, mut items: Vec<Item>) -> Round<Executed> {
         let _permit = self.begin_round().await?;
         let (worked, _) = Box::pin(self.run(None, steps, job, &mut items)).await?;
-        let replies = steps.replies(self, &worked, job.proto)?;
-        self.count_muted_errors(&worked);
-        Ok(Executed::Replies(replies))
+        Ok(Executed::Replies(steps.replies(self, &worked, job.proto)?))
     }
 
     async fn compute_holding(&self, steps: &mut Steps<'_>, job: Job<'_>, items: Vec<Item>, watch: &mut Option<Watch>) -> Round<Executed> {
@@ -202,8 +200,6 @@ impl Computations {
         self.make_room(steps, changes.iter().flat_map(|change| &change.after).map(Image::bytes))?;
         let keeps_order = is_group || steps.search.is_for_scripts || !replay.keys.is_empty();
         let staged = written::stage(job.commands, changes, &steps.as_sent, replay, keeps_order).await?;
-        // This goes beside the commit, so that the shard has counted the errors when clients get them.
-        self.count_muted_errors(&worked);
         Ok((staged, replies))
     }
 

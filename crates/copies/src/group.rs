@@ -8,7 +8,6 @@
 //! | the rounds and the limits of a search | weft does not know all of its keys |
 //! | the compute shard's clock, which stands still in a MULTI | it may read the time |
 //! | an unknown outcome of the commit | it only reads |
-//! | a repeated run, in which the shard counts errors again | it may have errors that the sandbox cannot mute: those of [some commands](COUNTED_BY_SHARD), or [tables that it raises](Analysis::may_raise_table); if its reply has such an error, the group runs again without it |
 //! | the time of the run | it may call a [costly](COSTLY) command, or takes more than [`STEPS_MAX`] steps; the group then runs again without it |
 //! | the memory of the group | its request is large |
 //! | the wait for a shard | one of its shards is unhealthy; a group that is under way [gives up](unless_outage) |
@@ -51,9 +50,6 @@ impl CrossShardCommand {
         }
         if may_call(analysis, &COSTLY) {
             return Some(Ungrouped::CostlyCommand);
-        }
-        if may_call(analysis, &COUNTED_BY_SHARD) || analysis.may_raise_table() {
-            return Some(Ungrouped::CountedErrors);
         }
         if analysis.may_read_clock(&self.request) {
             return Some(Ungrouped::ReadsClock);
@@ -120,14 +116,7 @@ fn may_call(analysis: &Analysis, prefixes: &[&str]) -> bool {
 
 /// Ends the computation of a group if the run `worked` lacks the replies of some of its scripts. `search` then names them.
 pub(crate) fn refuse_unfinished(search: &mut Search, worked: &Worked) -> Result<(), ExecError> {
-    search.unfit.clear();
-    for (index, notes) in &worked.notes {
-        if notes.was_stopped {
-            search.unfit.push((*index, Ungrouped::Slow));
-        } else if notes.has_withheld_reply {
-            search.unfit.push((*index, Ungrouped::CountedErrors));
-        }
-    }
+    search.unfit = worked.notes.iter().filter(|(_, notes)| notes.was_stopped).map(|(index, _)| *index).collect();
     if worked.notes.values().any(|notes| notes.was_skipped) {
         return Err(refuse_excess(search, Ungrouped::Heavy));
     }
@@ -205,11 +194,6 @@ const COSTLY: [&str; 14] = [
     "zrangestore",
     "zunion",
 ];
-
-/// How the names of the commands begin that may fail with `NOGROUP`, `BUSYGROUP`, `BUSYKEY` or `INVALIDOBJ`. INFO takes the counts of these
-/// codes from the shards. A shard counts a command's error before the sandbox gets it, so the sandbox cannot [mute](crate::muted_errors) it.
-const COUNTED_BY_SHARD: [&str; 10] =
-    ["pfadd", "pfcount", "restore", "xautoclaim", "xclaim", "xgroup", "xinfo", "xnack", "xpending", "xreadgroup"];
 
 /// What all calls of a group may read together.
 const READABLE_BYTES_MAX: usize = 2 * 1024 * 1024;

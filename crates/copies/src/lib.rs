@@ -42,7 +42,6 @@ mod copy;
 mod effects;
 mod group;
 mod heard;
-mod muted_errors;
 pub mod notes;
 mod partial_copy;
 mod profile;

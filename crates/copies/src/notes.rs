@@ -34,10 +34,6 @@ pub struct Notes {
     pub(crate) was_stopped: bool,
     /// What it has needed at positions of KEYS: at all of them if weft has asked for that, and otherwise where it had less.
     pub(crate) used: Vec<(usize, Need)>,
-    /// The beginnings of its errors that the server [has not counted](crate::muted_errors).
-    pub(crate) muted_errors: Vec<Bytes>,
-    /// It is in a group, and has withheld a reply whose errors cannot be muted.
-    pub(crate) has_withheld_reply: bool,
     /// It is in a group, and has not run because the earlier calls have used up the budget.
     pub(crate) was_skipped: bool,
     /// The script's questions about all keys, as the sandbox names them.
@@ -143,8 +139,6 @@ impl Notes {
                 b"draws" => notes.draws.extend_from_slice(&name),
                 b"scan" => notes.scan = Some([name, text]),
                 b"on" => notes.calls.push([name, text]),
-                b"muted" => notes.muted_errors.push(name),
-                b"unmuted" => notes.has_withheld_reply = true,
                 b"skip" => notes.was_skipped = true,
                 b"stop" => notes.was_stopped = true,
                 b"used" => notes.used.push((number(&name)?, Need::of(*text.first().ok_or(ExecError::Unreachable)?))),

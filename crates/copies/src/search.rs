@@ -63,8 +63,8 @@ pub struct Search {
     pub has_pipeline: bool,
     /// The commands may [join a group](Ungrouped), or another one, if they find a key that others wait for.
     pub may_group: bool,
-    /// After an error of a group: the index of each script that has to leave it, and why.
-    pub unfit: Vec<(usize, Ungrouped)>,
+    /// After an error of a group: the index of each script that has to leave it, because it is slow.
+    pub unfit: Vec<usize>,
     /// After an error of a group: why it has too many calls.
     pub excess: Option<Ungrouped>,
     /// How many scripts have written in the last run.

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use weft_routing::route::Place;
 use weft_txn::ExecError;
 
 use crate::copy::image::{Image, Item, Name, Version};
@@ -14,8 +13,6 @@ use crate::room;
 /// The result of a run.
 #[derive(Default)]
 pub(crate) struct Worked {
-    /// Where it was made.
-    pub place: Option<Place>,
     /// The version of the server that has made the DUMPs, if the keys tell it.
     pub version: Option<Version>,
     pub hints: Hints,

@@ -9,6 +9,20 @@ pub(super) struct Calls {
     pub(super) made: Tally,
     pub(super) tried: Tally,
     pub(super) joined: Joined,
+    /// The error replies without a counter of their own, by their codes.
+    pub(super) other_errors: BTreeMap<String, u64>,
+}
+
+impl Calls {
+    /// Counts the error `text` as a server does. Scripts choose their own codes, so the number of codes is limited.
+    pub(super) fn count_other_error(&mut self, text: &[u8]) {
+        let end = text.iter().take(CODE_BYTES_MAX).position(|byte| *byte == b' ');
+        let code = end.map_or(&b"ERR"[..], |end| &text[..end]);
+        let code = String::from_utf8_lossy(code).replace(['#', ':', '\r', '\n'], "_");
+        if self.other_errors.len() < CODES_MAX || self.other_errors.contains_key(&code) {
+            *self.other_errors.entry(code).or_default() += 1;
+        }
+    }
 }
 
 /// How often each of a few names was counted.
@@ -52,3 +66,7 @@ impl Sum for Joined {
         })
     }
 }
+
+/// The limits of Redis.
+const CODE_BYTES_MAX: usize = 31;
+const CODES_MAX: usize = 128;

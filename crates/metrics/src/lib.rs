@@ -111,6 +111,19 @@ impl Metrics {
         self.sums(|calls| &calls.tried)
     }
 
+    /// How often each error code was answered since the last reset, without zeros.
+    pub fn errors(&self) -> BTreeMap<String, u64> {
+        let counters = self.since_reset();
+        let known = counters.errors().filter(|(code, _)| Some(*code) != Counter::ErrorOther.error_code());
+        let mut sums = BTreeMap::from_iter(known.map(|(code, count)| (code.to_owned(), count)));
+        for worker in lock(&self.workers).iter() {
+            for (code, count) in &lock(&worker.calls).other_errors {
+                *sums.entry(code.clone()).or_default() += count;
+            }
+        }
+        sums
+    }
+
     /// How many calls of each command have crossed shards. A reset leaves them.
     pub fn cross_shard_calls(&self) -> BTreeMap<&'static str, u64> {
         let mut sums = BTreeMap::new();
@@ -252,7 +265,11 @@ impl WorkerMetrics {
 
     /// Counts an error reply, weft's own or a shard's, by the code it begins with. `text` lacks the leading `-`.
     pub fn count_error(&self, text: &[u8]) {
-        self.count(Counter::of_error(text));
+        let counter = Counter::of_error(text);
+        self.count(counter);
+        if counter == Counter::ErrorOther {
+            lock(&self.calls).count_other_error(text);
+        }
     }
 }
 
@@ -579,11 +596,6 @@ impl Counter {
         Self::ALL.iter().find(is_code).copied().unwrap_or(Self::ErrorOther)
     }
 
-    /// Whether errors with this code have their own counter.
-    pub fn is_error_code(code: &str) -> bool {
-        Self::ALL.iter().any(|counter| *counter != Self::ErrorOther && counter.error_code() == Some(code))
-    }
-
     /// The code, if this counts error replies.
     pub fn error_code(self) -> Option<&'static str> {
         self.labels().strip_circumfix("code=\"", '"')
@@ -622,6 +634,22 @@ mod tests {
         }
         let errors: Vec<_> = metrics.snapshot().errors().collect();
         assert_eq!(errors, [("ERR", 2), ("BUSY", 1), ("TXNPENDING", 1), ("OTHER", 2)]);
+    }
+
+    #[test]
+    fn info_gets_a_limited_number_of_other_codes_until_a_reset() {
+        let metrics = Metrics::default();
+        let worker = metrics.worker();
+        for text in ["ERR x", "OWN x", "OWN y", "A:B x", "nocode", "A_CODE_THAT_IS_TOO_LONG_FOR_A_SERVER x"] {
+            worker.count_error(text.as_bytes());
+        }
+        assert_eq!(metrics.errors(), [("A_B".to_owned(), 1), ("ERR".to_owned(), 3), ("OWN".to_owned(), 2)].into());
+        for number in 0..1000 {
+            worker.count_error(format!("CODE{number} x").as_bytes());
+        }
+        assert_eq!(metrics.errors().len(), 128);
+        metrics.reset();
+        assert!(metrics.errors().is_empty());
     }
 
     #[test]

@@ -20,8 +20,6 @@ pub enum Ungrouped {
     Large,
     /// It may call a command whose time the meter cannot bound.
     CostlyCommand,
-    /// It may have errors that the shard would count in each run of a group.
-    CountedErrors,
     /// Many of its calls in a recent group took too long.
     Slow,
     /// Its calls in recent groups took too much time or memory together.
@@ -50,9 +48,6 @@ impl fmt::Display for Ungrouped {
             Self::OnlyReads => f.write_str("it only reads, so it runs beside other calls anyway"),
             Self::Large => write!(f, "it has more than {KEYS_MAX} keys or {} KiB", BYTES_MAX / 1024),
             Self::CostlyCommand => f.write_str("it may call a command that can take long, such as SORT or SUNION"),
-            Self::CountedErrors => {
-                f.write_str("INFO could count its errors twice, as with error({}), metatables, RESTORE, PFADD or consumer groups")
-            }
             Self::Slow => f.write_str("its calls take too long"),
             Self::Heavy => f.write_str("together, its calls take too much time or memory"),
             Self::HiddenWrites => f.write_str("a shared commit would hide writes from watches or keyspace notifications"),

@@ -58,7 +58,7 @@ pub(crate) struct Given<'a> {
     pub steps_max: usize,
     /// Scripts note what they need of their declared keys.
     pub notes_use: bool,
-    /// The scripts are a [group](crate::group). They share a budget, and all of their errors are [muted](crate::muted_errors).
+    /// The scripts are a [group](crate::group), and share a budget.
     pub is_group: bool,
     /// The run may be [replayed](crate::replay), which needs its times.
     pub is_timed: bool,
@@ -293,7 +293,6 @@ impl<'a> Script<'a> {
         }
         let version = self.items.iter().find(|item| item.place == self.place && !item.is_opaque).map(|item| item.version);
         let mut worked = Worked {
-            place: Some(self.place),
             version: version.filter(|version| self.withheld.is_empty() || self.items.iter().all(|item| item.version == *version)),
             hints: self.given.hints.clone(),
             after: vec![None; self.items.len()],

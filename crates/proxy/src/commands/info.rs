@@ -8,7 +8,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures::future::join_all;
-use weft_metrics::{Counter, Metrics};
+use weft_metrics::Metrics;
 use weft_redis::command::{self, CommandSpec, Flags, Handling};
 use weft_routing::slot_map::Mode;
 use weft_settings::config::Isolation;
@@ -119,16 +119,15 @@ impl InfoCommand {
     async fn statistics(&self) -> Statistics {
         let lookups = self.metrics.extra_lock_lookups();
         // Servers before 7.0 take only one section at a time.
-        let sections = join_all(["stats", "commandstats", "errorstats"].map(|section| self.engine.shards.infos(section))).await;
+        let sections = join_all(["stats", "commandstats"].map(|section| self.engine.shards.infos(section))).await;
         let texts = Vec::from_iter(sections.iter().flat_map(|texts| texts.iter()));
         let counted = |name: &str| command::all().any(|spec| spec.name == name && is_counted(spec));
-        let counters = self.metrics.since_reset();
         let mut of_shards = Statistics::of_shards(&texts);
         if self.isolation == Isolation::Strict {
             of_shards = of_shards.without_looks(|misses| self.metrics.without_lock_lookups(misses, lookups));
         }
         let of_shards = of_shards.with_sets(self.metrics.joined()).without(&self.metrics.tries());
-        of_shards.with_own(&self.metrics.calls(), counted).with_errors(counters.errors(), Counter::is_error_code)
+        of_shards.with_own(&self.metrics.calls(), counted).with_errors(self.metrics.errors())
     }
 }
 

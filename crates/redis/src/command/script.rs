@@ -12,7 +12,6 @@ mod keys;
 mod lexer;
 mod mentions;
 mod optional;
-mod raises;
 #[cfg(test)]
 mod tests;
 mod tree;
@@ -56,7 +55,6 @@ pub struct Analysis {
     last_key_index: Option<u32>,
     is_straight_line: bool,
     may_stop_early: bool,
-    may_raise_table: bool,
 }
 
 /// A key that the script may use, unless one of the `required_args` is an empty string.
@@ -108,14 +106,12 @@ impl Analysis {
             last_key_index: None,
             is_straight_line: is_straight_line(code),
             may_stop_early: true,
-            may_raise_table: true,
         };
         let Some(tree) = Tree::parse(code) else { return analysis };
         analysis.may_stop_early = tree.may_stop_early;
         analysis.unknown = unknown_commands(&tree);
         let Some(calls) = flow::calls(&tree) else { return Self { names: Err(Unproven::Flow), ..analysis } };
         analysis.computes_commands = false;
-        analysis.may_raise_table = raises::may_raise_table(&tree);
         let checks: usize = calls.iter().map(|Call { words, .. }| words.at(0).all().len() * words.size()).sum();
         analysis.names = if checks <= CHECKS_MAX { Ok(Vec::new()) } else { Err(Unproven::Limit) };
         if analysis.names.is_ok() {
@@ -171,11 +167,6 @@ impl Analysis {
     /// Whether it has no loop, no function and no `string.rep`, so that the length of its text bounds the steps of a call.
     pub fn is_straight_line(&self) -> bool {
         self.is_straight_line
-    }
-
-    /// Whether it may pass a table to `error`. Only such an error can have another code than `ERR`.
-    pub fn may_raise_table(&self) -> bool {
-        self.may_raise_table
     }
 
     /// Whether a loop seems to end, or to skip its reads, once it has found something. This is an estimate, and no proof.

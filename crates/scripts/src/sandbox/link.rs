@@ -133,7 +133,6 @@ const LIBRARIES: &[&str] = &[
     include_str!("lua/lib/listing.lua"),
     MEMBERS,
     include_str!("lua/lib/meter.lua"),
-    include_str!("lua/lib/muted_errors.lua"),
     include_str!("lua/lib/notes.lua"),
     include_str!("lua/lib/options.lua"),
     include_str!("lua/lib/random.lua"),

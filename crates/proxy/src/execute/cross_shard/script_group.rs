@@ -90,7 +90,7 @@ impl HeldWork for Calls {
                     // A pipeline is split, so that its other calls can still share commits.
                     (!member.is_several()).then_some(member.client_id)
                 });
-                return Err(GroupFailure::Unfit(search.unfit.iter().map(|(index, _)| owners[*index]).collect()));
+                return Err(GroupFailure::Unfit(search.unfit.iter().map(|index| owners[*index]).collect()));
             }
         };
         let (mut commands, mut answers) = (commands.into_iter(), answers.into_iter());
@@ -158,8 +158,8 @@ impl Services {
     /// Charges the back-off of their scripts for those `commands` that had to leave their group. `client_of` gives the client whose next
     /// calls must run alone, by the index of such a call.
     pub(super) fn note_unfit_calls(&self, commands: &[CrossShardCommand], search: &Search, client_of: impl Fn(usize) -> Option<u64>) {
-        for (index, reason) in &search.unfit {
-            self.scripts.cache.usages.note_unfit(&commands[*index].request, client_of(*index), *reason);
+        for index in &search.unfit {
+            self.scripts.cache.usages.note_unfit(&commands[*index].request, client_of(*index), weft_scripts::Ungrouped::Slow);
         }
     }
 }

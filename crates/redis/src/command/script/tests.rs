@@ -198,29 +198,3 @@ fn it_tells_which_keys_a_call_may_write_or_open() {
         assert_eq!(among(analysis.opened(&[b"a", b"b"], &[b"a"])), opened, "{script}");
     }
 }
-
-#[test]
-fn it_tells_whether_a_script_may_raise_a_table() {
-    for script in [
-        "return { err = 'OWN code' }",
-        r"error('no') error('line\n', 2) error(7) error('no ' .. ARGV[1])",
-        "error(tostring(ARGV)) error(string.format('%d', 1))",
-        "local error = print error({})",
-        "return setmetatable({}, {})",
-    ] {
-        assert!(!Analysis::of(script.as_bytes()).may_raise_table(), "{script}");
-    }
-    for script in [
-        "error({ err = 'OWN code' })",
-        "error('no') error(redis.error_reply('OWN code'))",
-        "local _, problem = pcall(tonumber) error(problem)",
-        "local raise = error raise({})",
-        "pcall(error, 'no')",
-        "local function tostring() return {} end error(tostring())",
-        "error('no' .. setmetatable({}, { __concat = function() return {} end }))",
-        "_G['err' .. 'or']({})",
-        "loadstring(ARGV[1])()",
-    ] {
-        assert!(Analysis::of(script.as_bytes()).may_raise_table(), "{script}");
-    }
-}

@@ -1,4 +1,4 @@
-//! `# Commandstats` and `# Errorstats`, made from those of all shards.
+//! `# Commandstats`, made from those of all shards, and `# Errorstats`.
 //!
 //! **Calls.** Each shard counts the commands that it runs, including those that scripts call, and their time. weft adds these up, with
 //! corrections:
@@ -9,8 +9,7 @@
 //!   clients made.
 //! - What another weft process has tried or joined is shown as the shard counted it.
 //!
-//! **Errors.** weft counts the errors that it answers, by the codes that it knows. Other codes come from scripts, and weft takes their
-//! counts from the shards. It leaves out the codes that are used only between weft and a shard.
+//! **Errors** are those that this process has answered. The shards also count those of runs that weft repeats, which no client gets.
 //!
 //! **Misses** on keys tell how good a cache is. With strict isolation, weft checks for locks with EXISTS before clients' commands, and
 //! normally finds none. So it subtracts as many misses as there were calls of EXISTS. One call may check several locks, as for a key with
@@ -54,10 +53,6 @@ impl Statistics {
                 add(&mut command.usec, field("usec"));
                 add(&mut command.rejected, field("rejected_calls"));
                 add(&mut command.failed, field("failed_calls"));
-            } else if let Some(code) = name.strip_prefix("errorstat_") {
-                if !INTERNAL_ERRORS.iter().any(|internal| code.starts_with(internal)) {
-                    add(sum.errors.entry(code.to_owned()).or_default(), field("count"));
-                }
             } else if let Some(name) = LOOKUPS.iter().find(|lookups| **lookups == name) {
                 add(sum.lookups.entry(name).or_default(), fields.parse::<u64>().unwrap_or(0));
             }
@@ -112,12 +107,10 @@ impl Statistics {
         self
     }
 
-    /// For the codes that `known` names, replaces the shards' counts by the errors that weft has answered.
+    /// Adds the `errors` that weft has answered, by their codes.
     #[must_use]
-    pub(crate) fn with_errors<'a>(mut self, errors: impl Iterator<Item = (&'a str, u64)>, known: impl Fn(&str) -> bool) -> Self {
-        self.errors.retain(|code, _| !known(code));
-        self.errors.extend(errors.filter(|(code, _)| known(code)).map(|(code, count)| (code.to_owned(), count)));
-        self
+    pub(crate) fn with_errors(self, errors: BTreeMap<String, u64>) -> Self {
+        Self { errors, ..self }
     }
 
     /// How many errors there were.
@@ -150,9 +143,6 @@ const MISSES: &str = "keyspace_misses";
 /// The fields of a shard's `# Stats` that are about keys and still make sense when they are added up.
 const LOOKUPS: [&str; 6] = ["expired_keys", "expired_subkeys", "expired_fields", "evicted_keys", "keyspace_hits", MISSES];
 
-/// Prefixes of error codes that only weft sees: those of its own scripts, and the redirects of a cluster's nodes.
-const INTERNAL_ERRORS: [&str; 4] = ["WEFT", "MOVED", "ASK", "TRYAGAIN"];
-
 /// Adds a figure of a shard, which may be any number.
 pub(super) fn add(sum: &mut u64, figure: u64) {
     *sum = sum.saturating_add(figure);
@@ -171,7 +161,7 @@ mod tests {
     fn shards_are_added_up_and_what_weft_counts_replaces_their_count() {
         let sum = Statistics::of_shards(&[ONE, OTHER]).with_own(&BTreeMap::from([("blpop", 4)]), |name| name == "multi");
         let sum = sum.without(&BTreeMap::from([("set", 1), ("rpop", 9)]));
-        let sum = sum.with_errors([("ERR", 3), ("LOCKWAIT", 2), ("OTHER", 1)].into_iter(), |code| !["MINE", "OTHER"].contains(&code));
+        let sum = sum.with_errors([("ERR".to_owned(), 3), ("LOCKWAIT".to_owned(), 2), ("MINE".to_owned(), 1)].into());
         let fields: Vec<String> = sum.command_fields().chain(sum.error_fields()).map(|(name, value)| format!("{name}:{value}")).collect();
         assert_eq!(
             fields,

@@ -49,7 +49,7 @@ fn replied(proto: Proto, names: &[&str], metrics: &Snapshot) -> String {
         persistence: &Persistence::of_shards(&["loading:0\r\n"]),
         replicas: 0,
         keyspace: "db0:keys=2,expires=1,avg_ttl=0\r\n",
-        statistics: &Statistics::of_shards(&["errorstat_ERR:count=1\r\nerrorstat_WRONGPASS:count=1\r\n"]),
+        statistics: &Statistics::default().with_errors([("ERR".to_owned(), 1), ("WRONGPASS".to_owned(), 1)].into()),
         now: started + Duration::from_secs(100_000),
         unix_time: Duration::from_micros(1_795_264_245_151_639),
     };

@@ -5,10 +5,10 @@
 -- both, and weft fetches them for the next round. It may find `limit` undeclared keys.
 -- Further letters in weft's argument say that the data may be made up from the start (`d`), that another command may make this one run
 -- again (`o`), that weft wants to hear what it needs of its declared keys (`u`), that it may use stand-ins (`s`), that it has more room
--- for notes of its writes (`e`), and that it is in a group, which has a common budget and mutes all errors (`q`).
+-- for notes of its writes (`e`), and that it is in a group, which has a common budget (`q`).
 -- luacheck: globals KEYS
 local calls, copies, general = require('calls'), require('copies'), require('general')
-local group, muted_errors, notes = require('group'), require('muted_errors'), require('notes')
+local group, notes = require('group'), require('notes')
 local scope = {}
 
 -- Reads the lists in ARGV. Returns them by their names, and the position of their last word.
@@ -93,19 +93,13 @@ function scope.open(run, described)
     return ...
   end
 
-  -- Runs the script, and mutes the errors in its reply if weft may repeat it. An error that the script raises goes straight to the server,
-  -- because a script can notice a protected call around it.
   local function finish(script)
-    local is_in_group = string.find(run.letters, 'q', 1, true)
-    if is_in_group then
+    if string.find(run.letters, 'q', 1, true) then
       if not group.has_room(run) then return notes.add(run, 'skip', '', '') end
     end
     local reply = script()
     if run.refused then error({ err = run.refused }) end
-    local may_be_repeated = is_in_group or state.guessed and next(state.guessed)
-    if not may_be_repeated or muted_errors.mute(run, reply) or not is_in_group then return reply end
-    -- The server must not see this reply, so the call leaves its group and runs again alone.
-    notes.add(run, 'unmuted', '', '')
+    return reply
   end
 
   return shift, checker, attempt, finish, step, repeated
