@@ -106,7 +106,9 @@ impl Services {
         let computed = self.apply_analysis(command, &analysis);
         self.tracker.remember_given(&computed);
         let obstacle = if source.is_function() { Some(Ungrouped::UnknownKeys) } else { command.group_obstacle(&analysis) };
-        Ok(cache.usages.note_obstacle(&command.request, executor.client_id, obstacle).is_none())
+        let Some(obstacle) = obstacle.or_else(|| cache.usages.backoff(&command.request).obstacle()) else { return Ok(true) };
+        cache.usages.note_ungrouped(&command.request, obstacle);
+        Ok(false)
     }
 
     /// Gives `command` the keys that it is sure to use by the `analysis` of its script, and narrows its locks. Returns their names.
@@ -134,7 +136,7 @@ impl Services {
         let computed = loop {
             if search.may_group && commands.iter().any(|command| !command.keys.is_empty()) {
                 let services = Rc::clone(&executor.services);
-                let calls = Rc::new(Calls { services, client_id: executor.client_id, commands: commands.clone(), proto });
+                let calls = Rc::new(Calls { services, commands: commands.clone(), proto });
                 match self.script_groups.admit(&calls, proto).await {
                     Ok(Turn::Alone(hold)) => search.begin_with(*hold),
                     Ok(Turn::InGroup(outcome)) => {
@@ -152,8 +154,6 @@ impl Services {
             }
         };
         self.note_computed(commands, search, &computed, begun);
-        // A pipeline is a group even if no other client has joined it.
-        self.note_unfit_calls(commands, search, |_| None);
         computed
     }
 

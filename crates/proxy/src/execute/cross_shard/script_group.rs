@@ -3,6 +3,7 @@
 //! [`weft_txn::hold::HoldGroups`] forms the groups, and [`CrossShardCommand::group_obstacle`] says which calls may join. This module runs a
 //! group as one computation, and gives each client its own replies and messages.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Instant;
 
@@ -12,17 +13,19 @@ use weft_metrics::Counter;
 use weft_redis::resp::Proto;
 use weft_routing::plan::Plan;
 use weft_routing::route::Place;
+use weft_scripts::Ungrouped;
 use weft_shards::upstream::reply_room;
 use weft_txn::hold::{GroupFailure, HeldWork, Hold};
 use weft_txn::{ExecError, Executed};
 
 use super::compute::Notes;
+use crate::clients::call::script_name;
 use crate::execute::{Executor, Services};
+use crate::scripts::group_backoff::GroupBackoff;
 
 /// The calls of one client, in their order. There are several if they come from a pipeline.
 pub(crate) struct Calls {
     pub(super) services: Rc<Services>,
-    pub(super) client_id: u64,
     pub(super) commands: Vec<CrossShardCommand>,
     pub(super) proto: Proto,
 }
@@ -84,14 +87,7 @@ impl HeldWork for Calls {
             // Nothing is watched.
             Some(Ok((Executed::WatchBroken, _))) => return Err(GroupFailure::Error(ExecError::LockWait)),
             Some(Err(error)) if search.unfit.is_empty() => return Err(GroupFailure::Error(error)),
-            Some(Err(_)) => {
-                services.note_unfit_calls(&commands, &search, |index| {
-                    let member = members[owners[index]];
-                    // A pipeline is split, so that its other calls can still share commits.
-                    (!member.is_several()).then_some(member.client_id)
-                });
-                return Err(GroupFailure::Unfit(search.unfit.iter().map(|index| owners[*index]).collect()));
-            }
+            Some(Err(_)) => return Err(GroupFailure::Unfit(search.unfit.iter().map(|index| owners[*index]).collect())),
         };
         let (mut commands, mut answers) = (commands.into_iter(), answers.into_iter());
         let outcome = |calls: &&Self| Outcome { commands: commands.by_ref().take(calls.commands.len()).collect(), answers: answers.next() };
@@ -115,7 +111,7 @@ impl Executor {
         command.caller.clone_from(&self.caller);
         services.apply_analysis(&mut command, &analysis);
         let may_join =
-            command.group_obstacle(&analysis).is_none() && !services.scripts.cache.usages.is_barred(&command.request, self.client_id);
+            command.group_obstacle(&analysis).is_none() && services.scripts.cache.usages.backoff(&command.request).obstacle().is_none();
         let conditional = Vec::from_iter(command.conditional_keys().map(Bytes::copy_from_slice));
         command.add_hidden_keys(&conditional, &services.upstreams.map()).ok()?;
         let are_well = command.places().all(|place| services.engine.shards.is_well(place.shard));
@@ -137,29 +133,30 @@ impl Executor {
 impl Services {
     /// Whether the back-off of their scripts lets `commands` into a group of so many `calls`.
     fn admits(&self, commands: &[CrossShardCommand], calls: usize) -> bool {
-        by_script(commands).all(|alike| calls <= self.scripts.cache.usages.group_calls_max(&alike[0].request))
+        by_script(commands).all(|alike| calls <= self.scripts.cache.usages.backoff(&alike[0].request).calls_max())
     }
 
-    /// Records how a group of `commands` has fared. If it had too many calls, the next groups of their scripts are smaller.
+    /// Records how a group of `commands` has fared, for the back-off of their scripts and for WEFT SCRIPTS.
     pub(super) fn note_group(&self, commands: &[CrossShardCommand], search: &Search, has_succeeded: bool) {
         let usages = &self.scripts.cache.usages;
         if has_succeeded {
             self.counts.count(Counter::WayScriptGroup);
-            for calls in by_script(&commands[1..]) {
-                usages.note_saving(&calls[0].request, calls.len() as u32);
-            }
-        } else if let Some(reason) = search.excess {
             for calls in by_script(commands) {
-                usages.note_excess(&calls[0].request, calls.len(), reason);
+                usages.note_group(&calls[0].request, GroupBackoff::note_success);
+            }
+            return;
+        }
+        if let Some(reason) = search.excess {
+            for calls in by_script(commands) {
+                usages.note_group(&calls[0].request, |backoff| backoff.note_excess(calls.len(), reason));
+                usages.note_ungrouped(&calls[0].request, reason);
             }
         }
-    }
-
-    /// Charges the back-off of their scripts for those `commands` that had to leave their group. `client_of` gives the client whose next
-    /// calls must run alone, by the index of such a call.
-    pub(super) fn note_unfit_calls(&self, commands: &[CrossShardCommand], search: &Search, client_of: impl Fn(usize) -> Option<u64>) {
-        for index in &search.unfit {
-            self.scripts.cache.usages.note_unfit(&commands[*index].request, client_of(*index), weft_scripts::Ungrouped::Slow);
+        let slow = search.unfit.iter().map(|index| &commands[*index].request);
+        let by_script = BTreeMap::from_iter(slow.map(|request| (script_name(request), request)));
+        for request in by_script.into_values() {
+            usages.note_group(request, GroupBackoff::note_slow_group);
+            usages.note_ungrouped(request, Ungrouped::Slow);
         }
     }
 }
