@@ -4,9 +4,9 @@
 //! that scans in a loop gets many, and sixteen times as many whenever it has used them up. So it takes few runs, and may still stop early.
 
 use bytes::Bytes;
+use weft_copies::room;
 use weft_redis::resp::{Proto, Request, Value};
 use weft_routing::slot_map::ShardId;
-use weft_scripts::room;
 use weft_txn::scan::{FIRST_SCRIPT_CURSOR, Holder, Step};
 use weft_txn::{ExecError, Filter};
 
