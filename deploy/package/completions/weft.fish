@@ -95,7 +95,7 @@ complete -c weft -n "__fish_weft_using_subcommand reshard" -l config -d 'The con
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l upstream -d 'Instead of --config: a server, or nodes of a cluster, as redis://host:6379 or, for TLS, rediss://user@host:6379. Other settings come from variables, such as WEFT_UPSTREAM_PASSWORD for `upstream.password` [env: WEFT_UPSTREAM]' -r
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l listen -d 'Address or port for clients; overrides `listen` of the file [env: WEFT_LISTEN] [default: 127.0.0.1:6380]' -r
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l admin -d 'Address or port of the console, metrics and probes; overrides `admin` of the file [env: WEFT_ADMIN]' -r
-complete -c weft -n "__fish_weft_using_subcommand reshard" -l add -d 'Add an empty server as a shard; with Sentinel, NAME=MASTER@SENTINEL,SENTINEL' -r
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l add -d 'Add an empty server as a shard; also as NAME=URL, or with Sentinel as NAME=MASTER@SENTINEL,SENTINEL' -r
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l remove -d 'Remove a shard, and move its keys to the others' -r
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l weights -d 'Distribute the slots by these weights; shards that are not listed have weight 1' -r
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l affinity -d 'Add an affinity rule or a preset, and move the keys that it groups' -r
