@@ -6,19 +6,21 @@
 TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 MINUTES := 20
 PORT := 6380
+# The benchmark of `make bench`.
+NAME := compare
 # What cargo gets for the integration tests of both levels, with a quick weft. .ci/run has another value.
 export OPTIMIZED ?= --features=all-tests --config=tests/optimized.toml
 # The main server of `make test-all`: redis7, redis8 or valkey.
 SERVER := redis8
 # Debian has no package of ruff. If the machine lacks it, it is installed beside the build.
 RUFF := $(or $(shell command -v ruff),$(TARGET_DIR)/ruff/bin/ruff)
-SCRIPTS := .ci/run $(wildcard deploy/*.sh deploy/compose/*.sh deploy/helm/*.sh deploy/helm/weft/files/*.sh deploy/package/*.sh deploy/package/debian/* tests/*.sh tests/applications/*.sh tests/compose/*.sh tests/redis_suite/*.sh tests/server/*/*.sh fuzz/*.sh)
+SCRIPTS := .ci/run benches/run.sh $(wildcard deploy/*.sh deploy/compose/*.sh deploy/helm/*.sh deploy/helm/weft/files/*.sh deploy/package/*.sh deploy/package/debian/* tests/*.sh tests/applications/*.sh tests/compose/*.sh tests/redis_suite/*.sh tests/server/*/*.sh fuzz/*.sh)
 VERSION = $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
 # Finds the programs that tests/tools.sh installs.
 WITH_TOOLS = PATH="$(CURDIR)/tests/.venv/bin:$$PATH"
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-all check-platforms test-build test-compose test-console redis-suite applications versions versions-previous model soak bench sweep scale bench-capacity bench-advise bench-replay bench-forecast bench-queues bench-outbox bench-scripts bench-idle bench-reshard bench-migrate bench-replicas bench-ways cost fuzz dist image test-dist lua lint clean
+.PHONY: help run test test-all check-platforms test-build test-compose test-console redis-suite applications versions versions-previous model soak bench sweep scale cost fuzz dist image test-dist lua lint clean
 .PHONY: manifests test-chart dist-image checksums draft-release toolchain lint-workflows previous-release compare-release
 
 ##@ First steps
@@ -135,85 +137,16 @@ fuzz: ## Feed random bytes to what reads from clients, shards and files, each fo
 
 ##@ Benchmarks
 
-# tests/setup.sh builds the tests before it installs Node's packages, so it is asked for them only if they are out of date.
-install_bullmq = cmp -s tests/libraries/clients/node/package-lock.json tests/libraries/clients/node/node_modules/made-from || tests/setup.sh bullmq
+bench: ## Compare weft with direct Redis, twemproxy and Envoy, or run the benchmark NAME; NAME=list describes them all
+	@benches/run.sh $(TARGET_DIR) $(NAME) $(ARGS)
 
-bench: ## Compare weft with direct Redis, twemproxy and Envoy, then in front of a cluster, as 16 sidecars, and on one connection; ARGS='--only get-p1' or ARGS=sidecars narrows it
-	@deploy/need.sh cargo cc redis-server redis-cli nutcracker python3 python3-venv
-	cargo bench -p weft --bench compare -- $(ARGS)
-	$(if $(ARGS),,cargo bench -p weft --bench compare -- --cluster)
-	$(if $(ARGS),,cargo bench -p weft --bench compare -- sidecars)
-	$(if $(ARGS),,cargo bench -p weft --bench compare -- one-connection)
-
-sweep: ## The same from 1 to 1,000 clients, and so on for pipelines, values, shards, commands; ARGS='--only clients' narrows it
+sweep: ## That comparison from 1 to 1,000 clients, and so on for pipelines, values, shards, commands; ARGS='--only clients' narrows it
 	@deploy/need.sh cargo cc redis-server redis-cli nutcracker python3 python3-venv
 	cargo bench -p weft --bench compare -- sweep $(ARGS)
 
 scale: ## Time and memory of large commands, long pipelines and many waiting clients beside a plain server's; ARGS='--only mset' narrows it
 	@deploy/need.sh cargo cc redis-server redis-cli
 	cargo bench -p weft --bench compare -- scale $(ARGS)
-
-bench-capacity: ## Measure the capacity of 2 to 8 shards as a multiple of one Redis's, and draw the README's plot
-	@deploy/need.sh cargo cc redis-server redis-cli
-	cargo bench -p weft --bench compare -- capacity $(ARGS)
-
-bench-advise: ## Hold the time and memory of `weft advise` for ten million lines against their limits
-	@deploy/need.sh cargo cc python3
-	cargo build --release --bin weft
-	@benches/advise/speed.py --weft $(TARGET_DIR)/release/weft $(ARGS)
-
-bench-replay: ## Hold the rate of `weft replay`, and its memory for one and ten million requests, against their limits; ARGS='--requests 100000' is a short run
-	@deploy/need.sh cargo cc redis-server python3
-	cargo build --release --bin weft
-	@benches/replay/rate.py --weft $(TARGET_DIR)/release/weft $(ARGS)
-
-bench-forecast: ## Follow `weft advise` for nine applications, and hold its forecast against a measurement; ARGS='--only bank' narrows it
-	@deploy/need.sh cargo cc redis-server redis-cli
-	@tests/setup.sh --servers
-	@tests/applications/setup.sh $(TARGET_DIR)/applications
-	cargo build --release --bin weft
-	@benches/advise/forecast.py --weft $(TARGET_DIR)/release/weft --packages $(TARGET_DIR)/applications $(ARGS)
-
-bench-queues: ## Drain full queues of Sidekiq, Celery and BullMQ on one Redis and through weft; ARGS='--only Celery' narrows it
-	@deploy/need.sh cargo cc redis-server redis-cli
-	@tests/setup.sh --servers
-	@tests/applications/setup.sh $(TARGET_DIR)/applications
-	cargo build --release --bin weft
-	@benches/queues/drain.py --weft $(TARGET_DIR)/release/weft --packages $(TARGET_DIR)/applications $(ARGS)
-
-bench-outbox: ## Hold the rate, the delay and the memory of `weft outbox run` against their limits; ARGS='--backlog 100000' is a short run
-	@deploy/need.sh cargo cc redis-server redis-cli postgresql
-	@tests/setup.sh --servers
-	cargo build --release --bin weft
-	@tests/.venv/bin/python benches/outbox/rates.py --weft $(TARGET_DIR)/release/weft $(ARGS)
-
-bench-scripts: ## Measure scripts across shards on busy keys, without and with groups
-	@deploy/need.sh cargo cc redis-server python3
-	cargo build --profile cost --bin weft
-	@benches/scripts/crowd.py --weft $(TARGET_DIR)/cost/weft $(ARGS)
-
-bench-idle: ## Hold what 200 idle wefts cost a shard against its limits; needs 6 GB, and ARGS='--only static-tls' a quarter
-	@deploy/need.sh cargo cc redis-server redis-cli
-	cargo bench -p weft --bench compare -- idle $(ARGS)
-
-bench-reshard: ## Move ten million keys to a fourth shard at full load; needs 8 GB, and ARGS='--keys 4000000' a tenth
-	@deploy/need.sh cargo cc redis-server redis-cli
-	cargo bench -p weft --bench compare -- reshard $(ARGS)
-
-bench-migrate: ## Take five million keys to a cluster and back under load, with backups and a restore; ARGS='--keys 20000' is a short run
-	@deploy/need.sh cargo cc redis-server redis-cli node time
-	@tests/setup.sh --servers
-	@$(install_bullmq)
-	cargo build --profile best --bin weft
-	@tests/.venv/bin/python benches/migrate/run.py --weft $(TARGET_DIR)/best/weft $(ARGS)
-
-bench-replicas: ## Measure what the wait for replicas costs 1 and 32 clients, at 0 and 1 ms to the replica
-	@deploy/need.sh cargo cc redis-server redis-cli
-	cargo bench -p weft --profile cost --bench compare -- replicas $(ARGS)
-
-bench-ways: ## Measure each optimization on and off, and record its gain; ARGS='--only groups' narrows it
-	@deploy/need.sh cargo cc redis-server redis-cli
-	cargo bench -p weft --profile cost --bench compare -- ways $(ARGS)
 
 cost: ## Count what each operation costs weft and the shards, and hold that against the record; ARGS=--record records them
 	@deploy/need.sh cargo cc redis-server redis-cli valgrind

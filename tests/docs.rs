@@ -218,6 +218,9 @@ fn what_it_points_at_is_there() {
         for target in commands.map(|rest| rest.split(|c: char| c != '-' && !c.is_ascii_lowercase()).next().unwrap()) {
             assert!(read("Makefile").contains(&format!("\n{target}:")), "{page}: make {target}");
         }
+        for name in text.split("make bench NAME=").skip(1).map(|rest| rest.split(|c: char| !c.is_ascii_lowercase()).next().unwrap()) {
+            assert!(read("benches/run.sh").contains(&format!("\n  {name} ")), "{page}: make bench NAME={name}");
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-"""`make bench-migrate`: takes one Redis to a Valkey cluster and back, with backups, while transfers and BullMQ run through two wefts.
+"""`make bench NAME=migrate`: takes one Redis to a Valkey cluster and back, with backups, while transfers and BullMQ run through two wefts.
 Three large keys change all the time.
 
 A transfer's wait counts from when it is sent. Any error, reconnect, or lost or doubled transfer or job is a *fault*, and fails the run.

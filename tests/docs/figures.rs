@@ -19,7 +19,7 @@ fn its_headline_is_of_one_run() {
 #[test]
 fn its_plot_of_capacity_names_its_run() {
     let plot = "![The capacity of 2 to 8 shards with 0 to 5 % transfers](benches/results/capacity.svg)";
-    must_show("capacity plot", &format!("{plot}\n\n{}, by `make bench-capacity`.\n", Record::read("capacity").measured()));
+    must_show("capacity plot", &format!("{plot}\n\n{}, by `make bench NAME=capacity`.\n", Record::read("capacity").measured()));
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn its_idle_wefts_are_those_on_record() {
     ];
     let rows = figures.map(|(title, figure)| line(title, record.rows().map(|row| number(row.pointer(figure).unwrap().as_f64()))));
     let head = line("", record.rows().map(|row| row["setup"].as_str().unwrap()));
-    must_show("idle", &table(&record.origin("bench-idle ARGS='"), &head, rows));
+    must_show("idle", &table(&record.origin("bench NAME=idle ARGS='"), &head, rows));
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn its_capacities_are_those_on_record() {
         }
     }
     let head = line("Capacity, if one Redis has 1", shard_counts.map(|count| format!("{count} shards")));
-    must_show("capacities", &table(&record.origin("bench-capacity ARGS='"), &head, lines));
+    must_show("capacities", &table(&record.origin("bench NAME=capacity ARGS='"), &head, lines));
 }
 
 #[test]
@@ -123,7 +123,7 @@ fn its_gains_are_those_on_record() {
     let mut lines = Vec::new();
     for name in weft_settings::ways::Optimization::ALL.iter().map(|optimization| optimization.name()) {
         let rows = Vec::from_iter(record.rows().filter(|row| row["optimization"] == name));
-        assert!(!rows.is_empty(), "{name} is not measured: make bench-ways ARGS='--only {name}'");
+        assert!(!rows.is_empty(), "{name} is not measured: make bench NAME=ways ARGS='--only {name}'");
         for row in rows {
             let shards = if row["is_cluster"] == true { ", in a cluster" } else { "" };
             let work = format!("{}{shards}", row["work"].as_str().unwrap());
@@ -135,7 +135,7 @@ fn its_gains_are_those_on_record() {
     }
     let first = record.rows().next().unwrap();
     let intro = format!(
-        "{}, by `make bench-ways`.\nEach gain is the median of {} rounds of {} s on three shards, with the lowest and the highest.",
+        "{}, by `make bench NAME=ways`.\nEach gain is the median of {} rounds of {} s on three shards, with the lowest and the highest.",
         record.measured(),
         first["rounds"],
         first["seconds"]

@@ -1,4 +1,4 @@
-//! What one weft among many asks of the shards: its connections, its scripts, and the reads of its clients. `make bench-idle` has the times.
+//! What one weft among many asks of the shards: its connections, its scripts, and the reads of its clients. `make bench NAME=idle` has the times.
 
 mod reads;
 
