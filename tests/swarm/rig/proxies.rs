@@ -1,6 +1,7 @@
 //! The wefts of a world: their settings, their counters, and what their logs and deaths show.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 
@@ -49,8 +50,11 @@ impl<'a> Proxies<'a> {
 
     /// Kills the weft at `weft_index` if it lives, and keeps its counters.
     pub(crate) fn kill(&mut self, weft_index: usize) {
-        for (way, count) in self.running[weft_index].ways() {
-            *self.ways.entry(way).or_default() += count;
+        // The earlier release lists ways that this one lacks.
+        if self.earlier_program(weft_index).is_none() {
+            for (way, count) in self.running[weft_index].ways() {
+                *self.ways.entry(way).or_default() += count;
+            }
         }
         self.process(weft_index).kill();
     }
@@ -145,7 +149,7 @@ impl<'a> Proxies<'a> {
         settings.extend(herds::settings(world));
         let mut rng = world.dice("limits", weft_index);
         settings.extend(TINY_LIMITS.into_iter().filter(|_| world.has(TinyLimits) && rng.u8(..3) == 0));
-        let earlier = std::env::var_os("WEFT_EARLIER").filter(|_| world.has(Earlier) && weft_index == 0);
+        let earlier = self.earlier_program(weft_index);
         if world.has(Forced) {
             let mut rng = world.dice("ways", weft_index);
             setup = setup.env("WEFT_WAYS", &forced(world, earlier.is_some(), &mut rng));
@@ -178,6 +182,11 @@ impl<'a> Proxies<'a> {
             settings.push(("upstream.idle_timeout_ms", 100));
         }
         settings.into_iter().fold(setup, |setup, (key, value)| setup.set(key, value))
+    }
+
+    /// The program of the previous release, if the weft at `weft_index` is of that.
+    fn earlier_program(&self, weft_index: usize) -> Option<OsString> {
+        std::env::var_os("WEFT_EARLIER").filter(|_| self.world.has(Earlier) && weft_index == 0)
     }
 }
 
