@@ -5,7 +5,7 @@
 //! | [`config`], [`tls`] | the configuration file and the certificates |
 //! | [`ways`], [`threshold`] | the switches of optimizations, and when a server counts as slow |
 //! | [`affinity`], [`ring`], [`node_addr`] | rules that keep keys together, twemproxy's placement, and addresses |
-//! | [`encoding`], [`calendar`], [`units`], [`platform`] | the encodings of text files, dates, durations and sizes, and what differs between operating systems |
+//! | [`encoding`], [`calendar`], [`units`], [`platform`] | text files, dates, durations and sizes, and what differs between systems |
 
 pub mod affinity;
 pub mod calendar;

@@ -43,7 +43,8 @@ impl Connection {
         }
     }
 
-    /// Fails if it is of a proxy that follows no layout, as one in front of a plain cluster. That would write keys where they no longer belong.
+    /// Fails if it is of a proxy that follows no layout, as one in front of a plain cluster. That would write keys where they no
+    /// longer belong.
     pub(crate) fn ensure_follows_layout(&self) -> Result<()> {
         let refusal =
             || Lasting(format!("the weft at {} follows no stored layout, so it cannot follow keys that move; stop it first", self.address));

@@ -9,7 +9,8 @@ use super::value::{Loose, Millis};
 
 /// Declares the section's struct with its defaults, the struct that Serde fills, and how the plain settings are read and printed.
 ///
-/// A row of `plain` is `field: type = default, from key in bounds`, with `usize as Size` for bytes. The module `read` computes the `other_fields` from the other keys.
+/// A row of `plain` is `field: type = default, from key in bounds`, with `usize as Size` for bytes. The module `read` computes
+/// the `other_fields` from the other keys.
 macro_rules! section {
     (
         $(#[$doc:meta])*
@@ -45,7 +46,8 @@ macro_rules! section {
             fn read_plain(reader: &read::Reader<'_>, raw: &$raw) -> Result<Self, ConfigError> {
                 let mut this = Self::default();
                 $(if let Some(Loose(value)) = raw.$key {
-                    this.$field = section::Plain::read(reader, concat!($section, ".", stringify!($key)), value.into(), $bounds, this.$field)?;
+                    let key = concat!($section, ".", stringify!($key));
+                    this.$field = section::Plain::read(reader, key, value.into(), $bounds, this.$field)?;
                 })*
                 Ok(this)
             }

@@ -16,10 +16,14 @@ pub(super) struct Certificate<'a> {
 impl<'a> Certificate<'a> {
     #[cfg(feature = "tls")]
     pub(super) fn read(der: &'a [u8]) -> Option<Self> {
-        let (_, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
+        use x509_parser::nom::Parser as _;
+        use x509_parser::prelude::{X509CertificateParser, X509Version};
+
+        // The extensions are for `rustls` to judge.
+        let (_, parsed) = X509CertificateParser::new().with_deep_parse_extensions(false).parse(der).ok()?;
         let fields = parsed.tbs_certificate;
         Some(Self {
-            is_version_1: fields.version == x509_parser::x509::X509Version::V1,
+            is_version_1: fields.version == X509Version::V1,
             not_before: fields.validity.not_before.timestamp(),
             not_after: fields.validity.not_after.timestamp(),
             key: fields.subject_pki.raw.into(),
