@@ -37,7 +37,7 @@ use weft_txn::hold::HoldGroups;
 use weft_txn::{Engine, ExecError};
 
 use self::cross_shard::script_group::Calls;
-use self::cross_shard::transfer::TransferQueues;
+use self::cross_shard::transfer::TransferGroups;
 pub(crate) use self::exec::Exec;
 pub(crate) use self::older_proxies::OlderProxies;
 pub(crate) use self::run::Work;
@@ -80,7 +80,7 @@ pub(crate) struct Services {
     /// Runs commands on copies of their keys.
     pub(crate) computations: Computations,
     /// The moves between participants that wait for their sources.
-    pub(crate) transfers: TransferQueues,
+    pub(crate) transfers: TransferGroups,
     /// The scripts on copies that wait for their keys.
     pub(crate) script_groups: Rc<HoldGroups<Calls>>,
     /// The memory of the requests that wait for a computation.

@@ -49,7 +49,7 @@ use crate::commands::operator::OperatorCommands;
 use crate::commands::operator::console::{Question, answer_questions};
 use crate::commands::operator::notices::NoticePoster;
 use crate::commands::revocation::RevocationGuard;
-use crate::execute::cross_shard::transfer::TransferQueues;
+use crate::execute::cross_shard::transfer::TransferGroups;
 use crate::execute::{OlderProxies, Services};
 use crate::monitor::Monitor;
 use crate::paused::Detours;
@@ -143,7 +143,7 @@ fn services(index: usize, shared: &Shared, engine: &Rc<Engine>) -> Rc<Services> 
         counts: Arc::clone(&shared.counts[index]),
         engine: Rc::clone(engine),
         computations: Computations::new(Rc::clone(engine), super::allowance::clients_bytes_max(shared.config.limits.clients_bytes_max)),
-        transfers: TransferQueues::default(),
+        transfers: TransferGroups::default(),
         older_proxies: OlderProxies::default(),
         script_groups: HoldGroups::new(Rc::clone(&engine.waits)),
         waiting_calls: Kept::new(&shared.budget),

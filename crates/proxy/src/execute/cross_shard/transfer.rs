@@ -3,30 +3,29 @@
 //! weft locks both keys and reads the element. Then it removes the element from one list and adds it to the other, under the same locks. If
 //! the source has no elements, this costs only a read.
 //!
-//! A move keeps its source locked for four round trips. So the moves that wait for the same source commit as one group, like other
-//! transactions that wait for a key. All are waiting when it starts, and none is answered before it ends, so they may take effect in their
-//! order of arrival. If a group fails with nothing applied, each member runs alone and gets its own error.
+//! A move keeps its source locked for four round trips. So the moves that wait for the same source share a hold and a commit
+//! ([`HoldGroups`]).
 //!
 //! A group's record has all of its elements, and their sizes are known only under the locks. So a group ends at a large element, and its
-//! other members go back to the queue.
+//! other members queue again.
 
 use std::cell::RefCell;
-use std::collections::{HashMap, VecDeque};
-use std::pin::pin;
+use std::collections::HashMap;
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::sync::Mutex;
-use tokio::time::{Instant, timeout, timeout_at};
-use weft_metrics::Counter;
+use tokio::time::Instant;
+use weft_metrics::{Counter, WorkerMetrics};
 use weft_redis::command::{self, KeyRef, Keys};
 use weft_redis::resp::{Proto, Request, Value, elements, error_reply, is_option};
 use weft_routing::plan::Placed;
 use weft_routing::route::{INTERNAL_PREFIX, Place, Reach, Routed};
 use weft_settings::ways::Optimization;
-use weft_txn::hold::Hold;
+use weft_txn::hold::{GroupFailure, HeldWork, Hold, HoldGroups, Turn};
 use weft_txn::{ExecError, Executed, single};
 
+use crate::blocking::Blocking;
 use crate::execute::Services;
 
 /// What to move, from where to where.
@@ -36,74 +35,47 @@ struct Transfer {
     /// The commands that remove and add an element.
     take: &'static str,
     add: &'static str,
-    /// Set from the moment when a group takes this move.
-    outcome: RefCell<Option<Outcome>>,
+    blocking: Rc<Blocking>,
+    counts: Arc<WorkerMetrics>,
 }
 
 /// The reply in RESP2. `Ok(None)` if nothing was applied, and the move has to be tried again.
 type Outcome = Result<Option<Bytes>, ExecError>;
 
-/// The moves of a worker that wait for their sources.
+/// The groups of a worker's moves, for each end of a list from which some are taking now.
 #[derive(Default)]
-pub(crate) struct TransferQueues(RefCell<HashMap<ListEnd, Weak<Queue>>>);
+pub(crate) struct TransferGroups(RefCell<HashMap<ListEnd, Weak<HoldGroups<Transfer>>>>);
 
 /// A list's place and key, and the command that takes from it.
 type ListEnd = (Place, Vec<u8>, &'static str);
 
-#[derive(Default)]
-struct Queue {
-    waiting: RefCell<VecDeque<Weak<Transfer>>>,
-    /// The move that runs a group holds this lock. It is fair, so the members get it next, and find their outcomes.
-    leader: Mutex<()>,
-}
-
-impl TransferQueues {
+impl TransferGroups {
     /// Whether other moves take from the same end of the same list.
     fn is_busy(&self, transfer: &Transfer) -> bool {
-        self.0.borrow().get(&transfer.list_end()).is_some_and(|queue| queue.strong_count() > 0)
+        self.0.borrow().get(&transfer.list_end()).is_some_and(|groups| groups.strong_count() > 0)
     }
 
-    fn join(&self, transfer: &Rc<Transfer>) -> Rc<Queue> {
-        let mut queues = self.0.borrow_mut();
-        if queues.len() == queues.capacity() {
-            queues.retain(|_, queue| queue.strong_count() > 0);
+    fn of(&self, transfer: &Transfer, services: &Services) -> Rc<HoldGroups<Transfer>> {
+        let mut all = self.0.borrow_mut();
+        if all.len() == all.capacity() {
+            all.retain(|_, groups| groups.strong_count() > 0);
         }
-        let entry = queues.entry(transfer.list_end()).or_default();
-        let queue = entry.upgrade().unwrap_or_default();
-        *entry = Rc::downgrade(&queue);
-        queue.waiting.borrow_mut().push_back(Rc::downgrade(transfer));
-        queue
-    }
-}
-
-impl Queue {
-    /// Takes `leader` and the first other moves out of the queue.
-    fn next_group(&self, leader: &Rc<Transfer>) -> Vec<Rc<Transfer>> {
-        let mut waiting = self.waiting.borrow_mut();
-        waiting.retain(|member| member.as_ptr() != Rc::as_ptr(leader));
-        let others = std::iter::from_fn(|| waiting.pop_front()).filter_map(|member| member.upgrade());
-        std::iter::once(Rc::clone(leader)).chain(others).take(GROUP_MAX).collect()
-    }
-
-    /// Puts those of `members` that have no outcome back at the front.
-    fn put_back(&self, members: &[Rc<Transfer>]) {
-        let mut waiting = self.waiting.borrow_mut();
-        for member in members.iter().rev().filter(|member| member.outcome.borrow().is_none()) {
-            waiting.push_front(Rc::downgrade(member));
-        }
+        let entry = all.entry(transfer.list_end()).or_default();
+        let groups = entry.upgrade().unwrap_or_else(|| HoldGroups::new(Rc::clone(&services.engine.waits)));
+        *entry = Rc::downgrade(&groups);
+        groups
     }
 }
 
 impl Services {
     /// Runs an LMOVE or RPOPLPUSH whose keys are at different places.
     pub(crate) async fn transfer(&self, command: &Placed, proto: Proto) -> Result<Bytes, ExecError> {
-        let transfer = Transfer::of(&command.request, &command.keys).ok_or_else(|| ExecError::Rejected(error_reply::SYNTAX.to_owned()))?;
+        let transfer = Transfer::of(command, self).ok_or_else(|| ExecError::Rejected(error_reply::SYNTAX.to_owned()))?;
         let transfer = Rc::new(transfer);
         let deadline = Instant::now() + self.config.transactions.lock_wait_timeout;
-        let mut may_group = Optimization::Groups.is_allowed()
-            && command.request.bytes().len() <= REQUEST_BYTES_MAX
-            && self.engine.shards.is_well(transfer.destination.0.shard);
+        let mut may_group = Optimization::Groups.is_allowed() && command.request.bytes().len() <= REQUEST_BYTES_MAX;
         while Instant::now() < deadline {
+            may_group &= self.engine.shards.is_well(transfer.destination.0.shard);
             // Most tries of blocked clients find nothing, and need no lock for that. But while other moves run, a read would wait for them.
             if !(may_group && self.transfers.is_busy(&transfer)) {
                 let element = single::command(&self.engine.waits, transfer.read_next()?, proto, true).await?;
@@ -112,9 +84,14 @@ impl Services {
                 }
                 may_group &= element.len() <= MEMBER_BYTES_MAX;
             }
-            let outcome = match std::mem::take(&mut may_group) {
-                true => self.transfer_in_group(&transfer, deadline).await,
-                false => self.run_group(std::slice::from_ref(&transfer)).await,
+            let outcome = if may_group {
+                let groups = self.transfers.of(&transfer, self);
+                match groups.admit(&transfer, Proto::Resp2).await? {
+                    Turn::InGroup(outcome) => outcome,
+                    Turn::Alone(hold) => transfer.run_alone(*hold).await,
+                }
+            } else {
+                transfer.run_alone(Hold::of_keys(&self.engine.waits, transfer.keys()).await?).await
             };
             if let Some(reply) = outcome? {
                 return Ok(in_words_of(proto, reply));
@@ -122,92 +99,66 @@ impl Services {
         }
         Err(ExecError::LockWait)
     }
+}
 
-    /// Waits until an earlier move has run `transfer` in its group, or else runs the next group.
-    async fn transfer_in_group(&self, transfer: &Rc<Transfer>, deadline: Instant) -> Outcome {
-        let queue = self.transfers.join(transfer);
-        let mut turn = pin!(queue.leader.lock());
-        let _leader = match timeout_at(deadline, &mut turn).await {
-            Ok(leader) => leader,
-            Err(_) if transfer.outcome.borrow().is_some() => turn.await,
-            Err(_) => return Err(ExecError::LockWait),
-        };
-        if let Some(outcome) = transfer.outcome.take() {
-            return outcome;
-        }
-        let group = queue.next_group(transfer);
-        let outcome = self.run_group(&group).await;
-        queue.put_back(&group[1..]);
-        outcome
+impl HeldWork for Transfer {
+    type Output = Outcome;
+
+    fn keys(&self) -> impl Iterator<Item = (Place, Bytes, bool)> {
+        [&self.source, &self.destination].into_iter().map(|(place, key)| (*place, key.clone(), true))
     }
 
-    /// Runs the moves of `group` in one transaction. Returns the outcome of the first, and stores those of the others. A move for
-    /// which the transaction had no room gets none.
-    async fn run_group(&self, group: &[Rc<Transfer>]) -> Outcome {
-        // This outcome stays if the leader's task ends early.
-        for member in group {
-            member.outcome.replace(Some(Err(ExecError::TxnUnknown)));
-        }
-        let outcomes = match self.try_transfers(group).await {
-            Ok(Some(outcomes)) => outcomes,
-            Err(error) if group.len() == 1 || error.may_be_applied() => vec![Err(error); group.len()],
-            Ok(None) | Err(_) => vec![Ok(None); group.len()],
-        };
-        let mut outcomes = outcomes.into_iter();
-        for member in group {
-            member.outcome.replace(outcomes.next());
-        }
-        group[0].outcome.take().unwrap_or(Err(ExecError::TxnUnknown))
+    fn is_several(&self) -> bool {
+        false
     }
 
-    /// The outcomes of the first moves of `group`, at least one. `None` if a slot was moving.
-    async fn try_transfers(&self, group: &[Rc<Transfer>]) -> Result<Option<Vec<Outcome>>, ExecError> {
-        let hold = self.hold_lists(group).await?;
-        let mut reads = vec![if group.len() == 1 { group[0].read_next()? } else { group[0].read_several(group.len())? }];
-        for member in group {
-            reads.push(command(&member.destination, &[b"TYPE", &member.destination.1])?);
-        }
-        let Some(replies) = hold.read(&reads).await? else { return Ok(None) };
-        let elements = match elements(&replies[0]) {
-            _ if group.len() == 1 => vec![replies[0].clone()],
-            Ok(Some(elements)) if !elements.is_empty() => elements,
-            _ => return Err(ExecError::Refused(replies[0].clone())),
-        };
-        let mut commands = Vec::new();
-        let mut outcomes = Vec::new();
-        let mut moved = 0;
-        for (member, destination_type) in group.iter().zip(&replies[1..]) {
-            let Transfer { source, destination, take, add, .. } = &**member;
-            let Some(element) = elements.get(moved) else { break };
-            if let Ok(Value::Bulk(value)) = Value::parse(element) {
-                if !matches!(&destination_type[..], b"+none\r\n" | b"+list\r\n") {
-                    outcomes.push(Err(ExecError::Rejected(error_reply::WRONGTYPE.to_owned())));
-                    continue;
-                }
-                commands.push(command(source, &[take.as_bytes(), &source.1])?);
-                commands.push(command(destination, &[add.as_bytes(), &destination.1, &value])?);
-                moved += 1;
+    fn fits_behind<'a>(&self, earlier: impl Iterator<Item = &'a Self>) -> bool {
+        earlier.count() < GROUP_MAX
+    }
+
+    async fn run_together(members: &[&Self], hold: Hold) -> Result<Vec<Outcome>, GroupFailure> {
+        let mut outcomes = move_elements(members, hold).await.map_err(GroupFailure::Error)?;
+        outcomes.resize(members.len(), Ok(None));
+        Ok(outcomes)
+    }
+}
+
+/// Runs the moves of `group` under `hold`. Returns the outcomes of as many as have room in one transaction, or none if a slot was moving.
+async fn move_elements(group: &[&Transfer], hold: Hold) -> Result<Vec<Outcome>, ExecError> {
+    let first = group[0];
+    let mut reads = vec![if group.len() == 1 { first.read_next()? } else { first.read_several(group.len())? }];
+    for member in group {
+        reads.push(command(&member.destination, &[b"TYPE", &member.destination.1])?);
+    }
+    let Some(replies) = hold.read(&reads).await? else { return Ok(Vec::new()) };
+    let elements = match elements(&replies[0]) {
+        _ if group.len() == 1 => vec![replies[0].clone()],
+        Ok(Some(elements)) if !elements.is_empty() => elements,
+        _ => return Err(ExecError::Refused(replies[0].clone())),
+    };
+    let mut commands = Vec::new();
+    let mut outcomes = Vec::new();
+    let mut moved = 0;
+    for (Transfer { source, destination, take, add, .. }, destination_type) in group.iter().zip(&replies[1..]) {
+        let Some(element) = elements.get(moved) else { break };
+        if let Ok(Value::Bulk(value)) = Value::parse(element) {
+            if !matches!(&destination_type[..], b"+none\r\n" | b"+list\r\n") {
+                outcomes.push(Err(ExecError::Rejected(error_reply::WRONGTYPE.to_owned())));
+                continue;
             }
-            outcomes.push(Ok(Some(element.clone())));
+            commands.push(command(source, &[take.as_bytes(), &source.1])?);
+            commands.push(command(destination, &[add.as_bytes(), &destination.1, &value])?);
+            moved += 1;
         }
-        if moved > 0 {
-            let Some(Executed::Replies(_)) = hold.exec(commands.clone(), None, Proto::Resp2).await? else { return Ok(None) };
-            commands.iter().for_each(|command| self.blocking.signal_key_ready(command));
-            self.counts.add(Counter::TwoPhaseCommitted, moved as u64 - 1);
-            self.counts.add(Counter::WayGroup, u64::from(moved > 1));
-        }
-        Ok(Some(outcomes))
+        outcomes.push(Ok(Some(element.clone())));
     }
-
-    /// Locks the lists of `group`. Several moves wait only for a part of their time, because the lock in their way may concern only one.
-    async fn hold_lists(&self, group: &[Rc<Transfer>]) -> Result<Hold, ExecError> {
-        let lists = group.iter().flat_map(|member| [&member.source, &member.destination]);
-        let hold = Hold::of_keys(&self.engine.waits, lists.map(|(place, key)| (*place, key.clone(), true)));
-        if group.len() == 1 {
-            return hold.await;
-        }
-        timeout(self.config.transactions.lock_wait_timeout / 4, hold).await.unwrap_or(Err(ExecError::LockWait))
+    if moved > 0 {
+        let Some(Executed::Replies(_)) = hold.exec(commands.clone(), None, Proto::Resp2).await? else { return Ok(Vec::new()) };
+        commands.iter().for_each(|command| first.blocking.signal_key_ready(command));
+        first.counts.add(Counter::TwoPhaseCommitted, moved as u64 - 1);
+        first.counts.add(Counter::WayGroup, u64::from(moved > 1));
     }
+    Ok(outcomes)
 }
 
 /// Converts `reply` from RESP2 to `proto`. It is an element, a null or an error.
@@ -216,8 +167,8 @@ fn in_words_of(proto: Proto, reply: Bytes) -> Bytes {
 }
 
 impl Transfer {
-    fn of(request: &Request, keys: &[(KeyRef, Place)]) -> Option<Self> {
-        let [source, destination] = keys else { return None };
+    fn of(Placed { request, keys, .. }: &Placed, services: &Services) -> Option<Self> {
+        let [source, destination] = &keys[..] else { return None };
         let named = |(key, place): &(KeyRef, Place)| (*place, request.arg_bytes(key.index as usize));
         let from_left = match request.args_from(3).next() {
             Some(side) => is_left(side)?,
@@ -232,8 +183,13 @@ impl Transfer {
             destination: named(destination),
             take: if from_left { "LPOP" } else { "RPOP" },
             add: if to_left { "LPUSH" } else { "RPUSH" },
-            outcome: RefCell::default(),
+            blocking: Rc::clone(&services.blocking),
+            counts: Arc::clone(&services.counts),
         })
+    }
+
+    async fn run_alone(&self, hold: Hold) -> Outcome {
+        move_elements(&[self], hold).await?.pop().unwrap_or(Ok(None))
     }
 
     fn list_end(&self) -> ListEnd {
