@@ -59,6 +59,8 @@ const PURE: &[&str] = &[
     "crates/routing/src/plan/",
     "crates/routing/src/route.rs",
     "crates/routing/src/route/",
+    "crates/scripts/src/plan.rs",
+    "crates/scripts/src/plan/",
     "crates/txn/src/watch/way.rs",
     "crates/txn/src/policy.rs",
     "crates/txn/src/state.rs",
@@ -97,7 +99,9 @@ const LAYERS: &[(&str, &str)] = &[
         "protocol send state policy outcome failpoint shards one_phase watch::connection watch::protection watch::prepare step recovery wait \
          single chain coordinator group watch hold pop snapshot watch::exec keyspace engine",
     ),
-    ("crates/scripts/src/", "ungrouped sandbox computed"),
+    ("crates/scripts/src/", "sandbox script plan"),
+    ("crates/scripts/src/plan/", "call ungrouped proof computed on_copies tests"),
+    ("crates/scripts/src/sandbox/", "options form token source meter text link runner demand"),
     (
         "crates/copies/src/",
         "room copy copy::image profile command computed round partial_copy::hint partial_copy::wanted budget sent notes sandboxed worked \

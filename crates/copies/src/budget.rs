@@ -1,4 +1,4 @@
-//! Which scripts get a sandbox of their own at a shard, in place of the [runner](weft_scripts::sandbox::runner).
+//! Which scripts get a sandbox of their own at a shard, in place of the runner (`crates/scripts/src/sandbox/runner.rs`).
 //!
 //! A server keeps a text that it has compiled, counts it towards `maxmemory`, and has no command that drops a single one. Other proxies
 //! load theirs too, and so did this one before its restart. So only the server knows how much of the budget is used. weft asks it for the
@@ -7,11 +7,10 @@
 //!
 //! Scripts with few calls get the smaller part of the budget. So generated texts cannot keep a busy script in the runner.
 
-use bytes::Bytes;
 use tokio::time::timeout;
 use weft_redis::resp::{Info, Proto, Request, is_error};
 use weft_routing::slot_map::ShardId;
-use weft_scripts::sandbox::Demand;
+use weft_scripts::sandbox::SandboxedScript;
 use weft_settings::threshold::Threshold;
 use weft_shards::upstream::read_node;
 use weft_txn::Shards;
@@ -24,14 +23,15 @@ pub(crate) struct Loader {
 }
 
 impl Loader {
-    /// Loads `text` at `shard` if it fits the budget, and records that in `demand`. During another load this does nothing, and the script
+    /// Loads the own sandbox of `script` at `shard` if it fits the budget. During another load this does nothing, and the script
     /// stays due.
-    pub(super) async fn load(&self, shards: &Shards, shard: ShardId, demand: &Demand, text: impl FnOnce() -> Bytes) {
+    pub(super) async fn load(&self, shards: &Shards, shard: ShardId, script: &SandboxedScript) {
         let Ok(_turn) = self.turn.try_lock() else { return };
         if !shards.is_well(shard) {
             return;
         }
-        let text = text();
+        let demand = script.demand();
+        let text = script.text_to_load();
         let is_loaded = timeout(LOAD_TIME_MAX.duration(), load_if_fits(shards, shard, &text, demand.is_busy())).await;
         if let Ok(Some(is_loaded)) = is_loaded {
             demand.note(shard, is_loaded);

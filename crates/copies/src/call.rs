@@ -130,7 +130,9 @@ impl Call {
     /// Whether this call of `command` stays right if a shard evicts its locks.
     pub(super) fn is_harmless(&self, command: &CrossShardCommand) -> bool {
         // A new expiry commits with the value that was read. A cut note also stands for calls with other options.
-        let rests_on_reads = command.is_script() && !command.only_sets || self.touch.part == Part::Expiry || self.id.1 == CUT;
+        let rests_on_reads = command.is_script() && !command.plan().is_some_and(|plan| plan.only_sets)
+            || self.touch.part == Part::Expiry
+            || self.id.1 == CUT;
         self.written.is_empty() || command::lookup(&self.request).is_ok_and(|spec| is_harmless_write(spec, &self.request, rests_on_reads))
     }
 

@@ -5,15 +5,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use weft_redis::command::script::{Analysis, KeyName, KeySet};
 use weft_redis::command::{Access, CommandSpec, Flags, Handling, KeyRef};
 use weft_redis::resp::Request;
 use weft_routing::plan::Placed;
-use weft_routing::route::{Place, Routed};
-use weft_scripts::sandbox::Caller;
-use weft_scripts::sandbox::source::Source;
-use weft_settings::ways::Optimization;
-use weft_txn::protocol::lua_text::ARGUMENTS;
+use weft_routing::route::{self, Place, Routed};
+use weft_scripts::Script;
+use weft_scripts::plan::{Call, CopiesPlan};
+use weft_scripts::sandbox::{Caller, Sandbox, SandboxedScript};
 
 use crate::copy::image::Name;
 use crate::profile::Profile;
@@ -29,56 +27,44 @@ pub struct CrossShardCommand {
     pub db: u32,
     /// Its keys, each with its place. MOVE names one argument twice, in two databases.
     pub keys: Vec<(KeyRef, Place)>,
-    /// The text of the script that it calls. `None` if it calls none, or one that no server knows.
-    pub source: Option<Source>,
+    /// The script that it calls. `None` if it calls none, or one that no server knows. Its clones share that.
+    pub script: Option<Rc<ScriptOnCopies>>,
     /// How many of its keys, the last ones, the script has not declared.
     pub hidden: usize,
-    /// The further keys that its script may use, if weft has [computed](weft_scripts::computed) them. Those that it is known to need are among its hidden keys.
-    pub(crate) computed: Rc<[KeyName]>,
-    /// What earlier calls of the script and the runs of this one have needed of their keys. Its clones share that.
-    pub profile: Rc<RefCell<Profile>>,
-    /// The keys whose content the script may use. `None` if it may be any key.
-    pub(crate) opened: Option<Rc<KeySet>>,
-    /// The keys that the script may write. `None` if it may be any key.
-    pub(crate) writable: Option<Rc<KeySet>>,
-    /// The script calls nothing but SET and the like, so no value decides what it writes.
-    pub(crate) only_sets: bool,
-    /// See [`Analysis::is_straight_line`].
-    pub(crate) is_straight_line: bool,
-    /// See [`Analysis::may_stop_early`].
-    pub(crate) may_stop_early: bool,
     /// What its runs have drawn by chance and from the clock, for the next one to repeat. Its clones share that.
     pub(crate) draws: Rc<RefCell<Vec<u8>>>,
-    /// Whether a client monitors what the script calls.
-    pub is_monitored: bool,
     /// The script's questions about all keys, as the sandbox names them, and the answers.
     pub views: Vec<(Bytes, Rc<[Bytes]>)>,
-    /// The caller of the script, if that client may not do everything.
-    pub caller: Option<Arc<Caller>>,
+}
+
+/// One call of a script on copies.
+#[derive(Debug)]
+pub struct ScriptOnCopies {
+    /// The client's script.
+    pub script: Arc<Script>,
+    pub(crate) sandboxed: Arc<SandboxedScript>,
+    /// Those of its computed keys that it is known to need are among the hidden keys of its command.
+    pub plan: CopiesPlan,
+    /// What earlier calls of the script and the runs of this one have needed of their keys.
+    pub profile: RefCell<Profile>,
+    /// Whether a client monitors what the script calls.
+    pub is_monitored: bool,
+    /// Its caller, if that client may not do everything.
+    pub(crate) caller: Option<Arc<Caller>>,
+}
+
+impl ScriptOnCopies {
+    /// A call of `script` by `caller` with this `plan`.
+    pub fn new(script: Arc<Script>, plan: CopiesPlan, caller: Option<Arc<Caller>>) -> Self {
+        let sandboxed = script.sandboxed(Sandbox::for_copies(), caller.is_some());
+        Self { script, sandboxed, plan, profile: RefCell::default(), is_monitored: false, caller }
+    }
 }
 
 impl CrossShardCommand {
     /// `request` in database `db`, before anything is known of a script that it calls.
     pub fn new(spec: &'static CommandSpec, request: Request, db: u32, keys: Vec<(KeyRef, Place)>) -> Self {
-        Self {
-            spec,
-            request,
-            db,
-            keys,
-            source: None,
-            hidden: 0,
-            computed: Rc::default(),
-            profile: Rc::default(),
-            opened: None,
-            writable: None,
-            only_sets: false,
-            is_straight_line: false,
-            may_stop_early: false,
-            draws: Rc::default(),
-            is_monitored: false,
-            views: Vec::new(),
-            caller: None,
-        }
+        Self { spec, request, db, keys, script: None, hidden: 0, draws: Rc::default(), views: Vec::new() }
     }
 
     /// Whether it may change data. PFCOUNT writes its cached count to a single key only; of several keys it makes a temporary union.
@@ -96,30 +82,20 @@ impl CrossShardCommand {
         Self { draws: Rc::new(draws.to_vec().into()), ..self }
     }
 
-    /// Narrows what the script needs of its keys, by its `analysis`. A key that it only reads gets a shared lock.
-    pub fn narrow_by(&mut self, analysis: &Analysis) {
-        let sets = |spec: &&CommandSpec| matches!(spec.name, "set" | "setex" | "psetex" | "mset");
-        self.only_sets = analysis.commands().is_some_and(|commands| commands.iter().all(sets));
-        self.may_stop_early = analysis.may_stop_early();
-        self.is_straight_line = analysis.is_straight_line();
-        if !Optimization::Proofs.is_allowed() {
-            return;
-        }
-        let words = Vec::from_iter(self.request.args_from(ARGUMENTS));
-        let Some((keys, args)) = words.split_at_checked(self.keys.len()) else { return };
-        let declared = &keys[..keys.len() - self.hidden];
-        if let Some(written) = analysis.written(declared, args) {
-            for ((key, _), _) in self.keys.iter_mut().zip(keys).filter(|(_, name)| !written.contains(name)) {
-                key.access = Access::Read;
-            }
-            self.writable = Some(Rc::new(written));
-        }
-        self.opened = analysis.opened(declared, args).map(Rc::new);
+    /// It as the call of a script, for its plan.
+    pub fn call(&self) -> Call<'_> {
+        let Self { spec, request, db, keys, hidden, .. } = self;
+        Call { spec, request, db: *db, keys: keys.len(), hidden: *hidden, is_spread: route::are_several(self.places()) }
+    }
+
+    /// The plan of its script.
+    pub fn plan(&self) -> Option<&CopiesPlan> {
+        self.script.as_ref().map(|script| &script.plan)
     }
 
     /// Whether it may change the copy of `key`.
     pub(crate) fn may_write(&self, key: &[u8]) -> bool {
-        self.writes() && self.writable.as_ref().is_none_or(|writable| writable.contains(key))
+        self.writes() && self.plan().is_none_or(|plan| plan.may_write(key))
     }
 
     /// Whether it is a user's script.

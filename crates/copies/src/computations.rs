@@ -6,13 +6,12 @@ use tokio::sync::Semaphore;
 use weft_metrics::Limit;
 use weft_redis::resp::error_reply;
 use weft_routing::slot_map::ShardId;
-use weft_scripts::sandbox::{SandboxedScript, on_copies};
-use weft_txn::chain::Guarded;
+use weft_scripts::sandbox::SandboxedScript;
 use weft_txn::{Engine, ExecError, Shards};
 
 use crate::budget::Loader;
 use crate::room;
-use crate::sent::{Due, SentScripts};
+use crate::sent::SentScripts;
 
 /// A worker's computations over several participants.
 pub struct Computations {
@@ -41,17 +40,15 @@ impl Computations {
 
     /// Gives `script` its own sandbox at `shard`, if it has had enough calls in the runner, and the shard has room.
     pub async fn load_own_sandbox(&self, script: &SandboxedScript, shard: ShardId) {
-        let demand = script.demand();
-        if demand.is_due_at(shard) {
-            let text = || Guarded::new(script.in_own_sandbox().text()).text().clone();
-            Box::pin(self.loader.load(&self.shards, shard, demand, text)).await;
+        if script.demand().is_due_at(shard) {
+            Box::pin(self.loader.load(&self.shards, shard, script)).await;
         }
     }
 
     /// Gives the script that is due at `shard` its own sandbox for later runs on copies, if the shard has room.
     pub(crate) async fn load_due_sandbox(&self, shard: ShardId) {
-        let Some(Due { source, is_checked, demand }) = self.sent.due.borrow_mut().remove(&shard) else { return };
-        Box::pin(self.loader.load(&self.shards, shard, &demand, || on_copies(&source, is_checked, false))).await;
+        let Some(script) = self.sent.due.borrow_mut().remove(&shard) else { return };
+        Box::pin(self.load_own_sandbox(&script, shard)).await;
     }
 
     pub(crate) fn within_bytes(&self, sizes: impl Iterator<Item = usize>) -> Result<(), ExecError> {

@@ -1,53 +1,57 @@
-//! The [computed keys](weft_scripts::computed) of a script on copies.
+//! The [computed keys](weft_scripts::plan::CopiesPlan::computed_keys) of a script on copies.
 //!
-//! On copies, a key that every path through the script uses is a [hidden key](CrossShardCommand::add_computed_keys) from the first run on.
+//! On copies, a key that every path through the script uses is a [hidden key](CrossShardCommand::set_script) from the first run on.
 //! The others are *conditional*: the [search](crate::Search) locks each when a run has reached it. Otherwise a call would wait for the lock
 //! or the shard of a key that it skips. Their names still let the call join a group, and keep its place in a pipeline.
 
 use std::collections::HashSet;
+use std::rc::Rc;
 
 use bytes::Bytes;
 use memchr::memmem;
-use weft_redis::command::script::{Analysis, KeyName};
+use weft_redis::command::script::KeyName;
 use weft_redis::command::{self, Access, Keys};
 use weft_redis::resp::is_error;
 use weft_routing::route::Place;
 use weft_routing::slot_map::SlotMap;
-use weft_scripts::computed::names_beside;
+use weft_scripts::plan::Ungrouped;
 use weft_scripts::sandbox::with_hidden;
 use weft_settings::affinity::Affinity;
 use weft_txn::{ExecError, Shards};
 
-use crate::command::CrossShardCommand;
+use crate::command::{CrossShardCommand, ScriptOnCopies};
 
 impl CrossShardCommand {
-    /// Notes the computed keys of its script, if its hidden keys would stay within `hidden_max` with all of them. Adds the certain ones to
-    /// its hidden keys, and returns their names.
-    pub fn add_computed_keys(&mut self, analysis: &Analysis, shards: &Shards, hidden_max: usize) -> Vec<Bytes> {
-        let computed = names_beside(analysis, &self.request, self.hidden, hidden_max.saturating_sub(self.hidden));
-        if computed.is_empty() {
-            return Vec::new();
-        }
-        let text = |name: &KeyName| Bytes::copy_from_slice(&name.text);
-        let all = Vec::from_iter(computed.iter().map(text));
-        let mut certain = Vec::from_iter(computed.iter().filter(|name| name.is_certain).map(text));
+    /// Lets it call `script`. Adds the computed keys that it is certain to use to its hidden keys, and returns their names. A key that it
+    /// only reads gets a shared lock.
+    pub fn set_script(&mut self, mut script: ScriptOnCopies, shards: &Shards) -> Vec<Bytes> {
+        let plan = &mut script.plan;
+        let certain = plan.computed_keys.iter().filter(|name| name.is_certain);
+        let mut certain = Vec::from_iter(certain.map(|name| Bytes::copy_from_slice(&name.text)));
         // With later keys but without its first one, the first run would follow a guess.
-        if self.keys.is_empty() && !computed[0].is_certain {
+        if self.keys.is_empty() && plan.computed_keys.first().is_some_and(|first| !first.is_certain) {
             certain.clear();
         }
         // The call may end before it needs a key that is out of reach. If it does not, the search reports that.
         let map = &shards.upstreams.map();
-        let is_in_reach = |name: &Bytes| Place::of(map, self.db, name).is_some_and(|place| shards.is_well(place.shard));
-        if !all.iter().all(is_in_reach) || !self.may_declare(&all) || self.add_hidden_keys(&certain, map).is_err() {
-            return Vec::new();
+        let is_in_reach = |name: &KeyName| Place::of(map, self.db, &name.text).is_some_and(|place| shards.is_well(place.shard));
+        if !plan.computed_keys.iter().all(is_in_reach) || !certain.is_empty() && self.add_hidden_keys(&certain, map).is_err() {
+            plan.computed_keys.clear();
+            plan.ungrouped = Some(Ungrouped::UnknownKeys);
+            certain.clear();
         }
-        self.computed = computed.into();
+        for (key, _) in &mut self.keys {
+            if !plan.may_write(self.request.arg(key.index as usize)) {
+                key.access = Access::Read;
+            }
+        }
+        self.script = Some(Rc::new(script));
         certain
     }
 
     /// The names of the computed keys that no run has reached yet.
     pub fn conditional_keys(&self) -> impl Iterator<Item = &[u8]> {
-        let names = self.computed.iter().map(|name| &name.text[..]);
+        let names = self.computed_keys().iter().map(|name| &name.text[..]);
         names.filter(|name| self.hidden_key_names().all(|hidden| hidden != *name))
     }
 
@@ -61,7 +65,7 @@ impl CrossShardCommand {
         command::keys(self.spec, &request, &mut keys).map_err(|_| ExecError::Unreachable)?;
         let mut placed = Vec::with_capacity(names.len());
         for (mut key, name) in keys.iter().copied().skip(self.keys.len()).zip(names) {
-            if self.computed.iter().any(|computed| computed.text == *name) && !self.may_write(name) {
+            if self.computed_keys().iter().any(|computed| computed.text == *name) && !self.may_write(name) {
                 key.access = Access::Read;
             }
             placed.push((key, Place::of(map, self.db, name).ok_or(ExecError::Unreachable)?));
@@ -83,7 +87,8 @@ impl CrossShardCommand {
         let is_outside = |name: &[u8]| affinity.group(name).is_none_or(|group| !groups.contains(group));
         // A script that raises an error may not have come to the keys that weft has added beforehand.
         let has_raised = is_error(reply) && memmem::find(reply, b" script: ").is_some();
-        let may_be_unused = |name: &[u8]| has_raised && self.computed.iter().any(|computed| computed.is_certain && computed.text == name);
+        let may_be_unused =
+            |name: &[u8]| has_raised && self.computed_keys().iter().any(|computed| computed.is_certain && computed.text == name);
         !self.views.is_empty() || self.hidden_key_names().any(|name| is_outside(name) && !may_be_unused(name))
     }
 
@@ -98,10 +103,8 @@ impl CrossShardCommand {
         self.hidden_key_names().filter(|name| affinity.group(name).is_none_or(|group| !groups.contains(group))).count()
     }
 
-    /// Whether its caller could have declared `names`. No user may lock the keys of others.
-    fn may_declare(&self, names: &[Bytes]) -> bool {
-        let Some(caller) = &self.caller else { return true };
-        caller.user.check(self.spec, &with_hidden(&self.request, self.keys.len(), names), self.db).is_ok()
+    fn computed_keys(&self) -> &[KeyName] {
+        self.plan().map_or(&[], |plan| &plan.computed_keys)
     }
 
     fn declared_groups(&self, affinity: &Affinity) -> HashSet<&[u8]> {

@@ -1,14 +1,14 @@
 //! Which calls of scripts may share one hold, one run on copies and one commit, although they are requests of their own.
 //!
 //! The compute shard runs them one after the other in one MULTI. Each has its own reply, error, rights, random numbers and messages there,
-//! as the scripts of an EXEC have. This module rules out what they would share beside that:
+//! as the scripts of an EXEC have. Their [plans](weft_scripts::plan::CopiesPlan) and this module rule out what they would share beside that:
 //!
 //! | They would share | so a call is left out if |
 //! |---|---|
 //! | the rounds and the limits of a search | weft does not know all of its keys |
 //! | the compute shard's clock, which stands still in a MULTI | it may read the time |
 //! | an unknown outcome of the commit | it only reads |
-//! | the time of the run | it may call a [costly](COSTLY) command, or takes more than [`STEPS_MAX`] steps; the group then runs again without it |
+//! | the time of the run | it may call a costly command, or takes more than [`STEPS_MAX`] steps; the group then runs again without it |
 //! | the memory of the group | its request is large |
 //! | the wait for a shard | one of its shards is unhealthy; a group that is under way [gives up](unless_outage) |
 //!
@@ -25,11 +25,9 @@ pub(crate) mod writes;
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use weft_redis::command::script::Analysis;
 use weft_redis::command::{self, CommandSpec, Flags};
 use weft_routing::slot_map::SlotMap;
-use weft_scripts::Ungrouped;
-use weft_txn::protocol::lua_text::ARGUMENTS;
+use weft_scripts::plan::Ungrouped;
 use weft_txn::{ExecError, Shards};
 
 use crate::command::CrossShardCommand;
@@ -38,35 +36,6 @@ use crate::partial_copy::Review;
 use crate::partial_copy::wanted::Wanted;
 use crate::search::Search;
 use crate::worked::Worked;
-
-impl CrossShardCommand {
-    /// Why this call cannot join a group, by the `analysis` of its script. It must be [narrowed](Self::narrow_by) already.
-    pub fn group_obstacle(&self, analysis: &Analysis) -> Option<Ungrouped> {
-        if let Some(obstacle) = Ungrouped::of_request(&self.request, self.keys.len() + self.conditional_keys().count()) {
-            return Some(obstacle);
-        }
-        if !self.has_all_keys(analysis) {
-            return Some(Ungrouped::UnknownKeys);
-        }
-        if may_call(analysis, &COSTLY) {
-            return Some(Ungrouped::CostlyCommand);
-        }
-        if analysis.may_read_clock(&self.request) {
-            return Some(Ungrouped::ReadsClock);
-        }
-        let may_write = self.written().next().is_some() || self.conditional_keys().any(|name| self.may_write(name));
-        (!may_write).then_some(Ungrouped::OnlyReads)
-    }
-
-    /// Whether its declared, hidden and computed keys are all that its script may use.
-    fn has_all_keys(&self, analysis: &Analysis) -> bool {
-        let words = Vec::from_iter(self.request.args_from(ARGUMENTS));
-        let Some((keys, args)) = words.split_at_checked(self.keys.len()) else { return false };
-        let Ok(names) = analysis.names(&keys[..self.declared()], args) else { return false };
-        let is_known = |text: &[u8]| keys.contains(&text) || self.conditional_keys().any(|name| name == text);
-        names.iter().all(|name| !name.is_prefix && is_known(&name.text))
-    }
-}
 
 /// Gives each of a group's `commands` those of its conditional keys that another one has already. That takes no further lock, and saves
 /// a run: a script that adds a key by itself deletes the copy at its end, so the later scripts would see no value. Returns the names.
@@ -106,12 +75,6 @@ pub(crate) async fn unless_outage<T>(
 ) -> Result<T, ExecError> {
     let Some(commands) = group else { return Ok(step.await) };
     shards.unless_unhealthy(commands.iter().flat_map(CrossShardCommand::places), step).await.ok_or(ExecError::LockWait)
-}
-
-/// Whether the script with this `analysis` may call a command whose name begins with one of `prefixes`.
-fn may_call(analysis: &Analysis, prefixes: &[&str]) -> bool {
-    let Some(commands) = analysis.commands() else { return true };
-    commands.iter().any(|spec| prefixes.iter().any(|prefix| spec.name.starts_with(prefix)))
 }
 
 /// Ends the computation of a group if the run `worked` lacks the replies of some of its scripts. `search` then names them.
@@ -176,24 +139,6 @@ fn end_of_group() -> ExecError {
 
 /// The steps of one call in a group. That is about 250 commands, or 25 ms. A slower call gains little from a group.
 pub(crate) const STEPS_MAX: usize = 5_000;
-
-/// How the names of the commands begin that compute on whole values. One such call can take long, and the meter cannot interrupt it.
-const COSTLY: [&str; 14] = [
-    "bitop",
-    "copy",
-    "georadius",
-    "geosearch",
-    "lcs",
-    "pfmerge",
-    "sdiff",
-    "sinter",
-    "sort",
-    "sunion",
-    "zdiff",
-    "zinter",
-    "zrangestore",
-    "zunion",
-];
 
 /// What all calls of a group may read together.
 const READABLE_BYTES_MAX: usize = 2 * 1024 * 1024;

@@ -56,7 +56,7 @@ mod sort;
 mod steps;
 mod worked;
 
-pub use self::command::CrossShardCommand;
+pub use self::command::{CrossShardCommand, ScriptOnCopies};
 pub use self::computations::Computations;
 pub use self::group::share_keys;
 pub use self::profile::Profile;

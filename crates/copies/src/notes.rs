@@ -4,11 +4,14 @@
 //! The notes are a list under an internal key, written by the sandbox. They are read and deleted directly after the script, in the same
 //! MULTI.
 
+use std::sync::LazyLock;
+
 use bytes::Bytes;
 use memchr::memchr;
 use weft_redis::resp::{Request, Value, parse_integer};
 use weft_scripts::sandbox::Setting;
 use weft_txn::ExecError;
+use weft_txn::protocol::lua_text::digest;
 
 use crate::copy::image::{Content, Image};
 use crate::profile::Need;
@@ -100,7 +103,8 @@ impl Notes {
 
     /// Reads and deletes the notes of a run on copies whose names begin with `copies`, and the copies that the script has added.
     pub(crate) fn request_on(copies: &[u8], compute_shard: Recipient<'_>) -> Request {
-        let [verb, script] = compute_shard.head("notes".to_owned(), false, || TEXT.into());
+        static DIGEST: LazyLock<String> = LazyLock::new(|| digest(TEXT.as_bytes()));
+        let [verb, script] = compute_shard.head(&TEXT.into(), &DIGEST);
         Request::new(&[&verb[..], &script, b"1", copies.strip_suffix(b":").unwrap_or(copies)])
     }
 

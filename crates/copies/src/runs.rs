@@ -235,7 +235,7 @@ impl Computations {
             }
             Ok(Some(worked)) if worked.lacks_room => Err(Setback::NoRoom),
             Ok(Some(worked))
-                if commands.iter().zip(&worked.replies).any(|(command, reply)| command.source.is_some() && is_forgotten(reply)) =>
+                if commands.iter().zip(&worked.replies).any(|(command, reply)| command.script.is_some() && is_forgotten(reply)) =>
             {
                 Err(Setback::More)
             }

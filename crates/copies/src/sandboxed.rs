@@ -5,12 +5,11 @@ use memchr::memmem;
 use weft_redis::command::Flags;
 use weft_redis::command::script::split;
 use weft_redis::resp::{Request, error_reply, is_error};
-use weft_scripts::sandbox::source::Source;
-use weft_scripts::sandbox::{NO_WRITES, Refusal, Setting, Token, on_copies, runner};
+use weft_scripts::sandbox::{Options, Refusal, Setting, Token};
 use weft_txn::ExecError;
-use weft_txn::protocol::lua_text::{ARGUMENTS, NOBODY, digest};
+use weft_txn::protocol::lua_text::{ARGUMENTS, NOBODY};
 
-use crate::command::CrossShardCommand;
+use crate::command::{CrossShardCommand, ScriptOnCopies};
 use crate::sent::Recipient;
 
 /// How far a script may go in one run without the keys that it uses.
@@ -27,8 +26,8 @@ pub(crate) struct Limits {
 
 /// What `crates/scripts/src/sandbox/lua/scope/copies.lua` gets for one run of a script.
 pub(crate) struct Terms {
-    /// Further letters for weft's argument.
-    pub(crate) letters: String,
+    /// The options that depend on the run.
+    pub(crate) options: Options,
     /// The budget of the [meter](weft_scripts::sandbox::meter).
     pub(crate) steps_max: usize,
     pub(crate) bytes_max: usize,
@@ -36,34 +35,35 @@ pub(crate) struct Terms {
     pub(crate) lists: Vec<(&'static str, Vec<Bytes>)>,
 }
 
-/// A request that runs the script of `command`, whose text is `source`, on copies. The script writes notes, so it is the sandbox that keeps
+/// A request that runs the `script` of `command` on copies. The script writes notes, so it is the sandbox that keeps
 /// a read-only script from other writes.
 pub(crate) fn request(
     command: &CrossShardCommand,
-    source: &Source,
-    setting: &Setting,
+    script: &ScriptOnCopies,
+    mut setting: Setting,
     terms: Terms,
     compute_shard: Recipient<'_>,
 ) -> Request {
-    let Terms { letters, steps_max, bytes_max, limits, lists } = terms;
-    let (flags, _) = split(source.text());
-    let (is_called_so, says_so) = (command.spec.flags.contains(Flags::READONLY), memmem::find(flags, NO_WRITES).is_some());
-    let is_checked = command.caller.is_some();
-    let own_digest = digest(source.text());
-    let is_in_runner = compute_shard.count_run(&own_digest, source.text(), is_checked);
-    let variant = if is_in_runner { format!("runner {}", digest(flags)) } else { own_digest };
-    let text = || on_copies(source.text(), is_checked, is_in_runner);
+    let Terms { options, steps_max, bytes_max, limits, lists } = terms;
+    let (flags, _) = split(script.script.source().text());
+    let is_called_so = command.spec.flags.contains(Flags::READONLY);
+    let says_so = script.script.is_read_only();
+    setting.options = options | Options::NOTES_DENIALS;
+    setting.options.set(Options::MAY_WRITE | Options::MAY_PUBLISH, !is_called_so && !says_so);
+    setting.options.set(Options::IS_MONITORED, script.is_monitored);
+    let form = script.sandboxed.form_at(compute_shard.shard);
+    let for_runner = script.sandboxed.argument_for(&form).cloned();
+    compute_shard.note_if_due(&script.sandboxed);
     // A server refuses EVAL_RO for a script that has flags without `no-writes`.
     let is_refused = is_called_so && !says_so && !flags.is_empty();
-    let [verb, script] = if is_refused { ["EVAL_RO".into(), text()] } else { compute_shard.head(variant, is_checked, text) };
+    let [verb, name] = if is_refused { ["EVAL_RO".into(), form.text.clone()] } else { compute_shard.head(&form.text, &form.digest) };
     let most = limits.undeclared.min(GUESSES_MIN.max(4 * command.keys.len()) + command.listed());
     let clients: Vec<Bytes> = command.keys.iter().map(|(key, _)| command.request.arg_bytes(key.index as usize)).collect();
     let (copies, number) = (setting.copies(), |number: usize| Bytes::from(number.to_string()));
-    let mut words = vec![verb, script, number(command.keys.len())];
+    let mut words = vec![verb, name, number(command.keys.len())];
     words.extend(clients.iter().map(|key| Bytes::from([&copies[..], key].concat())));
-    let rights = [if is_called_so || says_so { "" } else { "wp" }, if command.is_monitored { "m" } else { "" }, "l", &letters].concat();
-    words.extend(command.caller.as_ref().map(|caller| caller.rights.clone()));
-    words.push(setting.argument(&rights, most).into());
+    words.extend(script.caller.as_ref().map(|caller| caller.rights.clone()));
+    words.push(setting.argument(most).into());
     let Limits { stand_ins, reads_kept, reads, .. } = limits;
     words.extend([
         format!("{steps_max} {} {stand_ins} {reads_kept} {reads}", bytes_max / 1024).into(),
@@ -77,7 +77,7 @@ pub(crate) fn request(
         words.extend(view.iter().cloned());
     }
     words.extend(command.request.args_from(ARGUMENTS + clients.len()).map(Bytes::copy_from_slice));
-    words.extend(is_in_runner.then(|| runner::argument(source.text(), true)));
+    words.extend(for_runner);
     Request::new(&words)
 }
 
@@ -90,14 +90,6 @@ pub(crate) fn unknown(command: &CrossShardCommand, name: impl Fn(&[u8]) -> Bytes
     let mut words = vec![command.request.arg_bytes(0), Bytes::from(NOBODY), Bytes::from(command.keys.len().to_string())];
     words.extend(command.keys.iter().map(|(key, _)| name(command.request.arg(key.index as usize))));
     Request::new(&words)
-}
-
-/// An error of `source` on copies, with the digest or name that the client knows. `is_checked` says whether its caller's rights were checked.
-pub(crate) fn in_its_words(error: &Bytes, source: &Source, is_checked: bool) -> Bytes {
-    let digest_of = |is_in_runner| digest(&on_copies(source.text(), is_checked, is_in_runner));
-    let of_runner = digest_of(true);
-    let as_run = if memmem::find(error, of_runner.as_bytes()).is_some() { of_runner } else { digest_of(false) };
-    source.in_its_words(error, &as_run)
 }
 
 /// The error that ends the whole transaction, with nothing of `commands` applied. There is one if a reply is a refusal with `token`, or

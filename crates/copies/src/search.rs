@@ -22,7 +22,7 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use weft_routing::route::Place;
-use weft_scripts::Ungrouped;
+use weft_scripts::plan::Ungrouped;
 use weft_txn::ExecError;
 use weft_txn::hold::Hold;
 use weft_txn::protocol::Condition;
@@ -150,7 +150,7 @@ impl Search {
         // Stand-ins may lead a script to keys that it does not need. So they grow with the others, and leave half of the setting to those.
         let stand_ins = (STAND_INS_PER_KEY * hidden).min((self.undeclared_max / 2).saturating_sub(hidden));
         let reads_kept = READS_KEPT_MIN.max(GROWTH * items.len());
-        let may_stop_early = commands.iter().any(|command| command.may_stop_early);
+        let may_stop_early = commands.iter().any(|command| command.plan().is_some_and(|plan| plan.may_stop_early));
         // The calls of a group do not share the setting. Each is known to stay within it.
         let spent = if self.is_group { 0 } else { hidden };
         // One more than the setting allows shows that there are too many.

@@ -1,29 +1,20 @@
 //! The scripts that a worker has sent to a shard for runs on copies. With its sandbox a script has some 45 KB, so it travels once.
 
 use std::cell::RefCell;
-use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use foldhash::HashMap;
+use foldhash::{HashMap, HashSet};
 use weft_routing::slot_map::ShardId;
-use weft_scripts::sandbox::Demand;
-use weft_txn::protocol::lua_text::digest;
+use weft_scripts::sandbox::SandboxedScript;
 
-/// The digests by which the shards know scripts, unless they have forgotten them.
+/// What a worker has sent to the shards, and is to send.
 #[derive(Default)]
 pub(crate) struct SentScripts {
-    /// By the shard, the name of the script, and whether its sandbox checks rights.
-    digests: RefCell<HashMap<(ShardId, String, bool), Bytes>>,
-    /// The runs of each client's script, by its digest and whether its sandbox checks rights.
-    demands: RefCell<HashMap<(String, bool), Rc<Demand>>>,
+    /// The digests of the texts that each shard has, unless it has forgotten them.
+    digests: RefCell<HashSet<(ShardId, String)>>,
     /// For a shard, a script that has just become due for its own sandbox there.
-    pub due: RefCell<HashMap<ShardId, Due>>,
-}
-
-pub(crate) struct Due {
-    pub source: Bytes,
-    pub is_checked: bool,
-    pub demand: Rc<Demand>,
+    pub due: RefCell<HashMap<ShardId, Arc<SandboxedScript>>>,
 }
 
 /// The shard that gets the scripts of one run.
@@ -36,37 +27,21 @@ pub(crate) struct Recipient<'a> {
 }
 
 impl Recipient<'_> {
-    /// Counts a run of the client's script `source`, which has this `digest`. Returns whether that run has to use the runner.
-    pub(super) fn count_run(self, digest: &str, source: &Bytes, is_checked: bool) -> bool {
-        let mut demands = self.scripts.demands.borrow_mut();
-        if demands.len() >= SCRIPTS_MAX {
-            demands.clear();
+    /// Lets `script` have its own sandbox at this shard for later runs, if it is due for that.
+    pub(super) fn note_if_due(self, script: &Arc<SandboxedScript>) {
+        if script.demand().is_due_at(self.shard) {
+            self.scripts.due.borrow_mut().insert(self.shard, Arc::clone(script));
         }
-        let demand = demands.entry((digest.to_owned(), is_checked)).or_insert_with(|| Rc::new(Demand::new(source)));
-        if demand.is_loaded_at(self.shard) {
-            return false;
-        }
-        demand.count_call();
-        if demand.is_due_at(self.shard) {
-            let due = Due { source: source.clone(), is_checked, demand: Rc::clone(demand) };
-            self.scripts.due.borrow_mut().insert(self.shard, due);
-        }
-        true
     }
 
-    /// The first two words of a call of the script `name`: its `text` the first time, and then its digest.
-    pub(super) fn head(self, name: String, is_checked: bool, text: impl FnOnce() -> Bytes) -> [Bytes; 2] {
-        let variant = (self.shard, name, is_checked);
+    /// The first two words of a call of a script: its `text` the first time, and then its `digest`.
+    pub(super) fn head(self, text: &Bytes, digest: &str) -> [Bytes; 2] {
         let mut digests = self.scripts.digests.borrow_mut();
-        if let Some(digest) = digests.get(&variant).filter(|_| !self.needs_texts) {
-            return ["EVALSHA".into(), digest.clone()];
-        }
         if digests.len() >= SCRIPTS_MAX {
             digests.clear();
         }
-        let text = text();
-        digests.insert(variant, digest(&text).into());
-        ["EVAL".into(), text]
+        let is_new = digests.insert((self.shard, digest.to_owned()));
+        if is_new || self.needs_texts { ["EVAL".into(), text.clone()] } else { ["EVALSHA".into(), digest.to_owned().into()] }
     }
 }
 

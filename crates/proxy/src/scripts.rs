@@ -5,7 +5,7 @@
 //!
 //! | place | used by | module |
 //! |---|---|---|
-//! | this process, with everything derived from the text | all workers | [`texts`], [`client_scripts`], [`cache`] |
+//! | this process, with everything derived from the text | all workers | [`table`] |
 //! | the *store*, two hashes on one shard | all proxies | [`store`] |
 //! | each shard's own script cache, filled on demand | that shard | |
 //!
@@ -13,33 +13,27 @@
 
 mod busy;
 mod cache;
-mod client_scripts;
 mod commands;
-mod digest_map;
 mod functions;
 pub(crate) mod group_backoff;
-mod resent;
 pub(crate) mod running;
 mod store;
-mod texts;
+mod table;
 pub(crate) mod usage;
 
 use std::rc::Rc;
 use std::sync::Arc;
 
-use weft_redis::command::script::Unproven;
 use weft_redis::command::{self, CommandSpec, Flags, Handling};
 use weft_redis::resp::Request;
-use weft_routing::route::{Place, Reach, Routed};
+use weft_routing::route::{Place, Routed};
 use weft_routing::slot_map::ShardId;
-use weft_scripts::sandbox::proven_reach;
-use weft_scripts::sandbox::source::Source;
+use weft_scripts::Script;
 use weft_shards::upstream::Upstreams;
 use weft_txn::{Engine, ExecError};
 
-pub(crate) use self::cache::{CallMode, ProvenCall, ScriptCache};
+pub(crate) use self::cache::ScriptCache;
 pub(crate) use crate::clients::call::digest_of;
-use crate::clients::pause;
 use crate::paused::Detours;
 
 /// One worker's access to scripts and functions.
@@ -57,34 +51,21 @@ impl Scripts {
     }
 
     /// Finds the script or function that `request` calls. A function is read from `shard`, or from any shard if that is `None`.
-    pub(crate) async fn source(&self, spec: &CommandSpec, request: &Request, shard: Option<ShardId>) -> Result<Option<Source>, ExecError> {
-        if is_by_text(spec) {
-            return Ok(Some(Source::script(request.arg_bytes(1))));
-        }
+    pub(crate) async fn find(
+        &self,
+        spec: &CommandSpec,
+        request: &Request,
+        shard: Option<ShardId>,
+    ) -> Result<Option<Arc<Script>>, ExecError> {
         if is_by_digest(spec) {
-            return Ok(self.find_text(request.arg(1)).await?.map(Source::script));
+            return self.find_by_digest(request.arg(1)).await;
         }
         if !is_function(spec) {
-            return Ok(None);
+            return Ok(self.cache.script(spec, request));
         }
         let shard = shard.or_else(|| self.engine.shards.by_health().first().copied());
-        self.function(shard.ok_or(ExecError::Unreachable)?, request.arg(1)).await
-    }
-
-    /// Whether the call `request` provably keeps to its keys and their groups, and if not, why.
-    pub(crate) fn proof(&self, spec: &CommandSpec, request: &Request) -> Result<Reach, Unproven> {
-        if is_function(spec) {
-            return Err(Unproven::Function);
-        }
-        let analysis = self.cache.analysis_of_call(spec, request).ok_or(Unproven::NoText)?;
-        proven_reach(&analysis, request, self.upstreams.map().affinity())
-    }
-
-    /// Records for WEFT SCRIPTS why the call `request` has no proof, if it has none.
-    pub(crate) fn note_proof(&self, spec: &CommandSpec, request: &Request) {
-        if let Err(reason) = self.proof(spec, request) {
-            self.cache.usages.note_unproven(request, reason);
-        }
+        let source = self.function(shard.ok_or(ExecError::Unreachable)?, request.arg(1)).await?;
+        Ok(source.map(|source| self.cache.table.of(&source)))
     }
 
     /// Whether `request` calls a script or function that a server would not allow to write.
@@ -92,8 +73,7 @@ impl Scripts {
         if spec.handling == Handling::Script && spec.flags.contains(Flags::READONLY) {
             return true;
         }
-        let Ok(Some(source)) = self.source(spec, request, None).await else { return false };
-        pause::says_no_writes(source.text())
+        matches!(self.find(spec, request, None).await, Ok(Some(script)) if script.is_read_only())
     }
 }
 
@@ -137,5 +117,4 @@ const DIGEST_BYTES: usize = 40;
 
 /// The limits of each cache in this module. An application has dozens of scripts of a few kilobytes, unless it generates one for each call.
 const SCRIPTS_MAX: usize = 1_000;
-const SCRIPT_BYTES_MAX: usize = 1024 * 1024;
 const SCRIPTS_BYTES_MAX: usize = 16 * 1024 * 1024;

@@ -48,6 +48,7 @@ use bytes::Bytes;
 use weft_redis::command::{self, Access, CommandSpec, Flags, Handling, Keys};
 use weft_redis::resp::Request;
 use weft_routing::plan::Pending;
+use weft_scripts::Reads;
 use weft_scripts::sandbox::keys_of;
 
 use self::tracker::Tracker;
@@ -303,18 +304,11 @@ impl Tracking<'_> {
         if !spec.flags.contains(Flags::READONLY) {
             touched.scripted.extend(keys.iter().map(|key| Bytes::copy_from_slice(key)));
         }
-        let analysis = self.scripts.cache.analysis_of_call(spec, request);
-        if let Some(analysis) = analysis.as_ref().filter(|analysis| !analysis.may_read()) {
-            if let Some((spec, request)) = analysis.only_call(keys, args) {
-                touched.add(spec, &request, false);
-            }
-            return;
-        }
-        match analysis.and_then(|analysis| analysis.names(keys, args).ok()) {
-            Some(names) if names.iter().all(|name| !name.is_prefix) => {
-                touched.read.extend(names.into_iter().map(|name| Bytes::from(name.text)));
-            }
-            _ => touched.reads_undeclared = true,
+        match self.scripts.cache.script(spec, request).map_or(Reads::Unknown, |script| script.reads(keys, args)) {
+            Reads::Nothing(None) => return,
+            Reads::Nothing(Some((spec, request))) => return touched.add(spec, &request, false),
+            Reads::Keys(names) => touched.read.extend(names),
+            Reads::Unknown => touched.reads_undeclared = true,
         }
         touched.add(spec, request, true);
     }

@@ -16,7 +16,7 @@
 //! - **A single server.** The sandbox only keeps the script from weft's internal keys, and only if the script may reach them
 //!   (`sandbox/lua/scope/alone.lua`). If other pools share the server, it also refuses to list or flush all keys.
 //!
-//! A call that [provably](proven_reach) keeps to its keys and their groups needs no sandbox. If it gets one for its messages or its
+//! A call that [provably](crate::plan) keeps to its keys and their groups needs no sandbox. If it gets one for its messages or its
 //! caller's rights, that one keeps no undo log.
 //!
 //! If a script ends with a refusal, nothing of it is applied. Any other error has Redis's semantics: earlier writes stay. A refusal ends
@@ -37,41 +37,48 @@
 //! [`source`]. Scripts that are seldom called share one sandbox (`runner`).
 
 mod demand;
+mod form;
 mod link;
 pub mod meter;
-mod proof;
-pub mod runner;
+mod options;
+mod runner;
 pub mod source;
 mod text;
 mod token;
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, LazyLock, Mutex, OnceLock, PoisonError};
 
 use bytes::Bytes;
+use foldhash::HashMap;
 use memchr::memmem;
 use weft_redis::acl::User;
-use weft_redis::command::script::{Analysis, split};
+use weft_redis::command::script::split;
 use weft_redis::resp::{Request, is_error};
+use weft_routing::route::{INTERNAL_PREFIX, is_internal};
 use weft_routing::slot_map::{Mode, ShardId};
 use weft_settings::affinity::Affinity;
+use weft_txn::chain::Guarded;
 use weft_txn::protocol::lua_text::{ARGUMENTS, digest, replace};
 pub use weft_txn::protocol::lua_text::{NOBODY, keys_of};
 use weft_txn::protocol::{Participant, internal_keys};
 
 pub use self::demand::Demand;
+pub use self::form::Form;
 pub use self::link::Scope;
-pub use self::proof::proven_reach;
+pub use self::options::Options;
 use self::source::Source;
 use self::text::{joined, parted};
 pub use self::token::{Refusal, Remedy, Token};
 
-/// The code that confines scripts to their declared keys and groups, ready to go before them.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The code that confines scripts, ready to go before them.
+#[derive(Debug)]
 pub struct Sandbox {
     scope: Scope,
     mode: Mode,
     affinity: Affinity,
+    /// The runners, by the line with the flags of their scripts, without and with a check of rights.
+    runners: [Mutex<HashMap<Vec<u8>, Arc<Form>>>; 2],
 }
 
 /// A client that may not do everything, as the caller of scripts.
@@ -88,12 +95,12 @@ pub struct Caller {
 impl Sandbox {
     /// For the groups of `affinity`, in a deployment of `mode`.
     pub fn new(affinity: &Affinity, mode: Mode) -> Self {
-        Self { scope: Scope::Declared, mode, affinity: affinity.clone() }
+        Self { scope: Scope::Declared, mode, affinity: affinity.clone(), runners: Default::default() }
     }
 
     /// For a single server, which has all keys: it only keeps scripts from weft's internal keys.
     pub fn alone() -> Self {
-        Self { scope: Scope::Alone, mode: Mode::Static, affinity: Affinity::none() }
+        Self { scope: Scope::Alone, ..Self::new(&Affinity::none(), Mode::Static) }
     }
 
     /// For a single server that other pools share: it also refuses the commands that are about all keys.
@@ -101,36 +108,48 @@ impl Sandbox {
         Self { scope: Scope::Shared, ..Self::alone() }
     }
 
+    /// For runs on copies, in any deployment.
+    pub fn for_copies() -> &'static Arc<Self> {
+        static SANDBOX: LazyLock<Arc<Sandbox>> = LazyLock::new(|| Arc::new(Sandbox { scope: Scope::Copies, ..Sandbox::alone() }));
+        &SANDBOX
+    }
+
+    /// Which keys its scripts may use.
+    #[inline]
+    pub fn scope(&self) -> Scope {
+        self.scope
+    }
+
+    /// Whether it has the same code as `other`.
+    pub fn is_like(&self, other: &Self) -> bool {
+        self.scope == other.scope && self.mode == other.mode && self.affinity == other.affinity
+    }
+
     fn code(&self, is_checked: bool) -> Bytes {
         let affinity = link::affinity_table(&self.affinity, self.mode);
         replace(&self.scope.code(is_checked).into(), link::AFFINITY.as_bytes(), affinity.as_bytes())
     }
 
-    /// What defines its groups.
-    pub fn affinity(&self) -> &Affinity {
-        &self.affinity
+    /// The runner for scripts with this line of `flags`. If `is_checked`, for callers that may not do everything.
+    fn runner(&self, flags: &[u8], is_checked: bool) -> Arc<Form> {
+        let mut runners = self.runners[usize::from(is_checked)].lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(runner) = runners.get(flags) {
+            return Arc::clone(runner);
+        }
+        let runner = Arc::new(Form::new(runner::text(&self.flags_at_shard(flags), &self.code(is_checked)), true));
+        if runners.len() >= RUNNERS_MAX {
+            runners.clear();
+        }
+        if flags.len() <= FLAGS_BYTES_MAX {
+            runners.insert(flags.to_vec(), Arc::clone(&runner));
+        }
+        runner
     }
 
-    /// Puts `source`, which has this `analysis`, into the runner. If `is_checked`, for callers that may not do everything.
-    pub fn hold(&self, source: &Source, analysis: Arc<Analysis>, is_checked: bool) -> SandboxedScript {
-        let text = runner::text(split(source.text()).0, &self.code(is_checked));
-        let publishes = source.text().windows(PUBLISH.len()).any(|word| word.eq_ignore_ascii_case(PUBLISH));
-        SandboxedScript {
-            digest: digest(&text),
-            source: source.clone(),
-            analysis,
-            sandbox: self.clone(),
-            text,
-            for_runner: Some(runner::argument(source.text(), false)),
-            own: OnceLock::new(),
-            is_checked,
-            publishes,
-            history: Arc::new(History {
-                demand: Demand::new(source.text()),
-                has_roamed: AtomicBool::default(),
-                has_just_roamed: AtomicBool::default(),
-            }),
-        }
+    /// On copies a script writes notes, so its text must allow writes.
+    fn flags_at_shard(&self, flags: &[u8]) -> Bytes {
+        let flags = Bytes::copy_from_slice(flags);
+        if self.scope == Scope::Copies { replace(&flags, b"no-writes", b"allow-oom") } else { flags }
     }
 
     /// The client's script for `call`, an EVAL or EVALSHA as a server got it, as an EVAL without a sandbox. `known` has texts to find a
@@ -166,147 +185,81 @@ fn without_other_sandbox(text: &[u8]) -> Option<Bytes> {
     parted(text, sandbox_code).filter(|source| joined(source, sandbox_code, false)[..] == *text)
 }
 
-/// A script in its sandbox.
+/// A script in one sandbox. It begins in the runner, and gets a text of its own at the shards where it is in [demand](Demand).
 #[derive(Debug)]
 pub struct SandboxedScript {
     /// The script as the client knows it.
     source: Source,
-    analysis: Arc<Analysis>,
-    sandbox: Sandbox,
-    /// The script as the server runs it, and its digest there.
-    text: Bytes,
-    digest: String,
-    /// If that text is the runner, its last argument, and the same script in its own sandbox once a shard has got that.
-    for_runner: Option<Bytes>,
-    own: OnceLock<Arc<SandboxedScript>>,
+    sandbox: Arc<Sandbox>,
     /// It checks the rights of its caller.
     is_checked: bool,
-    /// Its text names a command that publishes.
-    publishes: bool,
-    history: Arc<History>,
-}
-
-/// What the calls of a script have shown, in the runner and in its own sandbox. It chooses where a call begins, and never its result.
-#[derive(Debug)]
-struct History {
+    /// The runner's last argument.
+    for_runner: Bytes,
+    /// Its own text, once a shard has got that.
+    own: OnceLock<Arc<Form>>,
     demand: Demand,
-    has_roamed: AtomicBool,
-    has_just_roamed: AtomicBool,
 }
 
 impl SandboxedScript {
-    /// The form in which `shard` runs it: in its own sandbox if the shard has got that, and otherwise in the runner.
-    pub fn at(self: Arc<Self>, shard: ShardId) -> Arc<Self> {
-        if !self.history.demand.is_loaded_at(shard) {
-            return self;
-        }
-        Arc::clone(self.own.get_or_init(|| Arc::new(self.in_own_sandbox())))
-    }
-
-    /// The same script in its own sandbox.
-    pub fn in_own_sandbox(&self) -> Self {
-        let text = joined(self.source.text(), &self.sandbox.code(self.is_checked), false);
+    /// `source` in `sandbox`. All sandboxes of a script share the count of its `runner_calls`.
+    pub(crate) fn new(source: &Source, sandbox: &Arc<Sandbox>, is_checked: bool, runner_calls: &Arc<AtomicUsize>) -> Self {
         Self {
-            source: self.source.clone(),
-            analysis: Arc::clone(&self.analysis),
-            sandbox: self.sandbox.clone(),
-            digest: digest(&text),
-            text,
-            for_runner: None,
+            source: source.clone(),
+            sandbox: Arc::clone(sandbox),
+            is_checked,
+            for_runner: runner::argument(source.text(), sandbox.scope == Scope::Copies),
             own: OnceLock::new(),
-            is_checked: self.is_checked,
-            publishes: self.publishes,
-            history: Arc::clone(&self.history),
+            demand: Demand::new(source.text(), runner_calls),
         }
     }
 
-    /// How often it has run in the runner, and which shards have its own sandbox.
+    pub(crate) fn is_in(&self, sandbox: &Arc<Sandbox>) -> bool {
+        Arc::ptr_eq(&self.sandbox, sandbox)
+    }
+
+    /// The form in which `shard` runs it: its own text if the shard has got that, and otherwise the runner.
+    pub fn form_at(&self, shard: ShardId) -> Arc<Form> {
+        if self.demand.is_loaded_at(shard) {
+            return Arc::clone(self.own.get_or_init(|| Arc::new(Form::new(self.own_text(), false))));
+        }
+        self.runner()
+    }
+
+    /// How often it has run in a runner, and which shards have its own text.
     pub fn demand(&self) -> &Demand {
-        &self.history.demand
+        &self.demand
     }
 
-    /// Notes a run. It `has_roamed` if it needed more than its keys and their groups, and has got that on copies.
-    pub fn note_run(&self, has_roamed: bool) {
-        self.history.has_roamed.fetch_or(has_roamed, Ordering::Relaxed);
-        self.history.has_just_roamed.store(has_roamed, Ordering::Relaxed);
+    /// What a shard has to load to run it outside the runner.
+    pub fn text_to_load(&self) -> Bytes {
+        let text = self.own_text();
+        if self.sandbox.scope == Scope::Copies { text } else { Guarded::new(&text).text().clone() }
     }
 
-    /// Whether any of its calls has needed copies.
-    pub fn has_roamed(&self) -> bool {
-        self.history.has_roamed.load(Ordering::Relaxed)
+    /// The last argument of a call in this `form`, if that is the runner. Counts that call.
+    pub fn argument_for(&self, form: &Form) -> Option<&Bytes> {
+        if !form.is_runner {
+            return None;
+        }
+        self.demand.count_call();
+        Some(&self.for_runner)
     }
 
-    /// Whether its last call has needed copies. A run where its keys are would then probably be undone.
-    pub fn has_just_roamed(&self) -> bool {
-        self.history.has_just_roamed.load(Ordering::Relaxed)
-    }
-
-    /// Whether it shares its [text](Self::text) with other scripts.
-    pub fn is_in_runner(&self) -> bool {
-        self.for_runner.is_some()
-    }
-
-    /// What the client's script may do.
-    pub fn analysis(&self) -> &Arc<Analysis> {
-        &self.analysis
-    }
-
-    /// The text that is loaded at the servers.
-    pub fn text(&self) -> &Bytes {
-        &self.text
-    }
-
-    /// The digest of that text.
-    pub fn digest(&self) -> &str {
-        &self.digest
-    }
-
-    /// Whether `call` may leave notes, if it has keys. Without keys the script has to run on copies for that.
-    pub fn leaves_notes(&self, call: &Request) -> bool {
-        // Some programs pass the name of the command as an argument.
-        self.is_checked
-            || self.publishes
-            || call.args_from(ARGUMENTS).any(|word| word.eq_ignore_ascii_case(PUBLISH) || word.eq_ignore_ascii_case(b"spublish"))
-    }
-
-    /// Whether it leaves notes even without keys: about what its caller was denied.
-    pub fn notes_denials(&self) -> bool {
-        self.is_checked
-    }
-
-    /// The server's version of `call`, an EVAL, EVALSHA or FCALL of the script with `keys` keys. It names the script by its text or by its
-    /// digest.
-    pub fn request(&self, call: &Request, keys: usize, by_text: bool, setting: &Setting) -> Request {
-        let readonly = call.arg(0).to_ascii_uppercase().ends_with(b"_RO");
-        let verb: &[u8] = match (by_text, readonly) {
-            (true, false) => b"EVAL",
-            (true, true) => b"EVAL_RO",
-            (false, false) => b"EVALSHA",
-            (false, true) => b"EVALSHA_RO",
-        };
-        let name = if by_text { &self.text[..] } else { self.digest.as_bytes() };
-        let publishes = if self.leaves_notes(call) && keys > 0 { "p" } else { "" };
-        let roams = match setting.may_start_again {
-            true if setting.expects_copies => "ar",
-            true => "a",
-            false => "",
-        };
+    /// The server's version of `call`, an EVAL, EVALSHA or FCALL of the script where its keys are. It names this `form` by its digest.
+    pub fn request(&self, form: &Form, call: &Request, setting: &Setting) -> Request {
+        let keys = keys_of(call).unwrap_or_default();
+        let is_read_only = call.arg(0).to_ascii_uppercase().ends_with(b"_RO");
+        let verb: &[u8] = if is_read_only { b"EVALSHA_RO" } else { b"EVALSHA" };
         let first_key = call.args_from(ARGUMENTS).take(keys).next();
-        let stem = first_key.and_then(|key| proof::stem(key, &self.sandbox.affinity)).unwrap_or_default();
-        // To the proof, hidden keys would be among KEYS. Without keys, the sandbox refuses to publish.
-        let is_proven = setting.hidden == 0 && keys > 0 && proven_reach(&self.analysis, call, &self.sandbox.affinity).is_ok();
-        let letters = ["w", publishes, roams, if self.is_checked { "l" } else { "" }, if is_proven { "k" } else { "" }];
-        let for_sandbox = setting.argument(&letters.concat(), stem.len());
-        let mut words: Vec<&[u8]> = vec![verb, name, call.arg(2)];
-        words.extend((ARGUMENTS..ARGUMENTS + keys).map(|index| call.arg(index)));
+        let stem = first_key.and_then(|key| stem(key, &self.sandbox.affinity)).unwrap_or_default();
+        let for_sandbox = setting.argument(stem.len());
+        let mut words: Vec<&[u8]> = vec![verb, form.digest.as_bytes(), call.arg(2)];
+        words.extend(call.args_from(ARGUMENTS).take(keys));
         // A caller that may do everything by now has no rights to check, and a script that asks for them denies everything.
         words.extend(self.is_checked.then(|| setting.caller.as_ref().map_or(&b"1:0"[..], |caller| &caller.rights[..])));
         words.push(&for_sandbox);
         words.extend(call.args_from(ARGUMENTS + keys));
-        if let Some(script) = &self.for_runner {
-            words.push(script);
-            self.history.demand.count_call();
-        }
+        words.extend(self.argument_for(form).map(|script| &script[..]));
         Request::new(&words)
     }
 
@@ -315,11 +268,28 @@ impl SandboxedScript {
         if !is_error(reply) {
             return (reply.clone(), None);
         }
-        let reply = self.source.in_its_words(reply, &self.digest);
+        let reply = self.in_its_words(reply);
         match token.refusal(&reply) {
             Some(Refusal { error, remedy }) => (error, remedy),
             None => (reply, None),
         }
+    }
+
+    /// An `error` of either form, with the digest or the name that the client knows.
+    pub fn in_its_words(&self, error: &Bytes) -> Bytes {
+        let own = self.own.get().filter(|own| memmem::find(error, own.digest.as_bytes()).is_some());
+        let form = own.cloned().unwrap_or_else(|| self.runner());
+        self.source.in_its_words(error, &form.digest)
+    }
+
+    fn runner(&self) -> Arc<Form> {
+        self.sandbox.runner(split(self.source.text()).0, self.is_checked)
+    }
+
+    fn own_text(&self) -> Bytes {
+        let (flags, code) = split(self.source.text());
+        let source = [&self.sandbox.flags_at_shard(flags)[..], code].concat();
+        joined(&source, &self.sandbox.code(self.is_checked), self.sandbox.scope == Scope::Copies)
     }
 }
 
@@ -338,10 +308,8 @@ pub struct Setting {
     pub own: Bytes,
     /// Its caller, if that may not do everything.
     pub caller: Option<Arc<Caller>>,
-    /// It is no part of a transaction, so it can run again on copies.
-    pub may_start_again: bool,
-    /// Earlier calls have needed copies. So it leaves for them before a write that would be costly to undo.
-    pub expects_copies: bool,
+    /// What it may do, and what weft wants to hear of.
+    pub options: Options,
     /// What earlier runs of this call have [drawn](Token::draws).
     pub draws: Bytes,
 }
@@ -350,20 +318,15 @@ impl Setting {
     /// The parameters of a script that runs at `participant`, in database `db`.
     pub fn new(token: Token, hidden: usize, db: u32, participant: &Participant) -> Self {
         let own = internal_keys::beginning(participant);
-        Self { token, position: 0, hidden, db, own, caller: None, may_start_again: false, expects_copies: false, draws: Bytes::new() }
+        Self { token, position: 0, hidden, db, own, caller: None, options: Options::MAY_WRITE, draws: Bytes::new() }
     }
 
-    /// The same for a script of `caller`.
-    pub fn of(self, caller: Option<Arc<Caller>>) -> Self {
-        Self { caller, ..self }
-    }
-
-    /// The argument that the script does not see, with its `rights` and the `limit` on its undeclared keys.
-    pub fn argument(&self, rights: &str, limit: usize) -> Vec<u8> {
-        let Self { token, position, hidden, db, own, draws, .. } = self;
+    /// The argument that the script does not see, with the `limit` on its undeclared keys.
+    pub fn argument(&self, limit: usize) -> Vec<u8> {
+        let Self { token, position, hidden, db, own, draws, options, .. } = self;
         // weft hides script calls that name an internal key from MONITOR, so the argument leaves out the common prefix.
         let own = own.strip_prefix(internal_keys::PREFIX).unwrap_or_default();
-        [format!("{hidden} {:016x} {position} {db} {rights} {limit} ", token.0).as_bytes(), draws, b" ", own].concat()
+        [format!("{hidden} {:016x} {position} {db} {} {limit} ", token.0, options.letters()).as_bytes(), draws, b" ", own].concat()
     }
 
     /// The key of its notes, if it runs where its keys are.
@@ -387,16 +350,10 @@ pub fn with_hidden(call: &Request, keys: usize, more: &[Bytes]) -> Request {
     Request::new(&words)
 }
 
-/// The text of a script for a run on copies. It writes notes there, so the text must allow writes.
-pub fn on_copies(source: &[u8], is_checked: bool, is_in_runner: bool) -> Bytes {
-    let (flags, code) = split(source);
-    let flags = replace(&Bytes::copy_from_slice(flags), NO_WRITES, b"allow-oom");
-    let sandbox_code = Scope::Copies.code(is_checked).as_bytes();
-    if is_in_runner { runner::text(&flags, sandbox_code) } else { joined(&[&flags[..], code].concat(), sandbox_code, true) }
+/// The [stem](Affinity::stem) of `key`, unless one of weft's own keys may begin with it.
+pub(crate) fn stem<'a>(key: &'a [u8], affinity: &Affinity) -> Option<&'a [u8]> {
+    affinity.stem(key).filter(|stem| !is_internal(stem) && !INTERNAL_PREFIX.starts_with(stem))
 }
-
-/// The flag of a read-only script.
-pub const NO_WRITES: &[u8] = b"no-writes";
 
 /// How the sandbox of every version begins.
 const BEGINNING: &[u8] = b"local redis, server, _G, loadstring";
@@ -407,13 +364,17 @@ const ENDING: &[u8] = b"step, repeated, finish end) ";
 /// Only a sandbox that checks its caller's rights has this statement.
 const TAKE_RIGHTS: &str = "local granted = table.remove(ARGV, 1)";
 
-/// What the text of a script that publishes contains, in any case, unless the script composes the command's name.
-const PUBLISH: &[u8] = b"publish";
+/// Clients choose the lines with the flags. A few dozen combinations are valid.
+const RUNNERS_MAX: usize = 64;
+const FLAGS_BYTES_MAX: usize = 256;
 
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
     use super::*;
+    use crate::Script;
+
+    const SHARD: ShardId = ShardId::new(0);
 
     #[test]
     fn the_text_is_one_line_before_the_first_line_of_code() {
@@ -448,35 +409,48 @@ mod tests {
 
     #[test]
     fn a_script_is_taken_out_of_the_runner_unless_that_checks_rights() {
-        let sandbox = Sandbox::new(&Affinity::default(), Mode::Cluster);
+        let sandbox = Arc::new(Sandbox::new(&Affinity::default(), Mode::Cluster));
         let setting = Setting::new(Token(1), 0, 0, &Participant::Shard { name: "a".into(), db: 0 });
         for text in ["return 1", "#!lua flags=allow-oom\nreturn 1"] {
             let call = Request::new(&["EVAL", text, "1", "key", "argument"]);
-            for (is_checked, by_text) in [(false, false), (false, true), (true, false), (true, true)] {
-                let script = sandbox.hold(&Source::script(text.into()), Analysis::of(text.as_bytes()).into(), is_checked);
-                let released = sandbox.release(&script.request(&call, 1, by_text, &setting), [Bytes::from(text)].iter());
-                assert_eq!(released.map(Request::into_bytes), (!is_checked).then(|| call.bytes().clone()));
+            for is_checked in [false, true] {
+                let script = Script::new(Source::script(text.into())).sandboxed(&sandbox, is_checked);
+                let form = script.form_at(SHARD);
+                let by_digest = script.request(&form, &call, &setting);
+                let by_text = Request::new(&Vec::from_iter([&b"EVAL"[..], &form.text].into_iter().chain(by_digest.args_from(2))));
+                for request in [&by_digest, &by_text] {
+                    let released = sandbox.release(request, [Bytes::from(text)].iter());
+                    assert_eq!(released.map(Request::into_bytes), (!is_checked).then(|| call.bytes().clone()));
+                }
             }
         }
     }
 
     #[test]
     fn a_sandboxed_call_names_hidden_keys_last_and_says_how_many() {
-        let sandboxed = Sandbox::new(&Affinity::default(), Mode::Cluster).hold(
-            &Source::script("return 1".into()),
-            Analysis::of(b"return 1").into(),
-            false,
-        );
+        let sandbox = Arc::new(Sandbox::new(&Affinity::default(), Mode::Cluster));
+        let sandboxed = Script::new(Source::script("return 1".into())).sandboxed(&sandbox, false);
         let call = Request::new(&["evalsha", "digest", "1", "k", "a", "b"]);
         assert_eq!(keys_of(&call), Some(1));
         let call = with_hidden(&call, 1, &[Bytes::from_static(b"h")]);
         assert_eq!(call.bytes(), Request::new(&["evalsha", "digest", "2", "k", "h", "a", "b"]).bytes());
-        let sandboxed = sandboxed.in_own_sandbox();
-        let expected = Request::new(&["EVALSHA", sandboxed.digest(), "2", "k", "h", "1 00000000000000ff 0 3 w 0  ", "a", "b"]);
+        sandboxed.demand().note(SHARD, true);
+        let form = sandboxed.form_at(SHARD);
+        let expected = Request::new(&["EVALSHA", &form.digest, "2", "k", "h", "1 00000000000000ff 0 3 w 0  ", "a", "b"]);
         let setting = Setting::new(Token(0xff), 1, 3, &Participant::Shard { name: "a".into(), db: 3 });
-        assert_eq!(sandboxed.request(&call, 2, false, &setting).bytes(), expected.bytes());
-        assert_eq!(sandboxed.request(&Request::new(&["EVAL_RO", "x", "0"]), 0, true, &setting).arg(0), b"EVAL_RO");
+        assert_eq!(sandboxed.request(&form, &call, &setting).bytes(), expected.bytes());
+        assert_eq!(sandboxed.request(&form, &Request::new(&["EVAL_RO", "x", "0"]), &setting).arg(0), b"EVALSHA_RO");
         assert_eq!(keys_of(&Request::new(&["EVAL", "x", "2", "k"])), None);
         assert_eq!(keys_of(&Request::new(&["EVAL", "x", "-1"])), None);
+    }
+
+    #[test]
+    fn other_rules_give_a_script_another_sandbox() {
+        let script = Script::new(Source::script("return 1".into()));
+        let [by_tag, by_rule] = [Affinity::default(), Affinity::new(vec!["bull:{queue}:*".parse().unwrap()])]
+            .map(|affinity| Arc::new(Sandbox::new(&affinity, Mode::Static)));
+        script.sandboxed(&by_tag, false).demand().note(SHARD, true);
+        assert!(!script.sandboxed(&by_tag, false).form_at(SHARD).is_runner);
+        assert!(script.sandboxed(&by_rule, false).form_at(SHARD).is_runner);
     }
 }

@@ -1,8 +1,8 @@
 //! Values that only later servers have. Present servers stand in for those, with other replies or a command of another name.
 
-use weft_redis::command::script::Analysis;
 use weft_redis::resp::Request;
-use weft_routing::slot_map::Mode;
+use weft_routing::slot_map::{Mode, ShardId};
+use weft_scripts::Script;
 use weft_scripts::sandbox::source::Source;
 use weft_scripts::sandbox::{Sandbox, Setting, Token};
 use weft_settings::affinity::Affinity;
@@ -39,13 +39,13 @@ fn only_what_the_undo_log_knows_is_undone_by_elements() {
         eval(&mut client, fill, &["key"], &[]);
         let before = eval(&mut client, STATE, &["key"], &[]);
         let text = format!("redis.call({write}) redis.call('FLUSHALL')");
-        let sandbox = Sandbox::new(&Affinity::default(), Mode::Static);
-        let script = sandbox.hold(&Source::script(text.clone().into()), Analysis::of(text.as_bytes()).into(), false);
+        let sandbox = Sandbox::new(&Affinity::default(), Mode::Static).into();
+        let script = Script::new(Source::script(text.clone().into())).sandboxed(&sandbox, false);
+        let form = script.form_at(ShardId::new(0));
         let setting = Setting::new(Token::random(), 0, 0, &shards.participant("key"));
-        let request = script.request(&Request::new(&["EVAL", &text, "1", "key"]), 1, true, &setting);
-        let with_stand_in =
-            [STAND_IN.replace("ENCODING", encoding).replace(" TTL", &format!(" {ttl}")).as_bytes(), request.arg(1)].concat();
-        let words = Vec::from_iter([request.arg(0), &with_stand_in].into_iter().chain(request.args_from(2)));
+        let request = script.request(&form, &Request::new(&["EVAL", &text, "1", "key"]), &setting);
+        let with_stand_in = [STAND_IN.replace("ENCODING", encoding).replace(" TTL", &format!(" {ttl}")).as_bytes(), &form.text].concat();
+        let words = Vec::from_iter([&b"EVAL"[..], &with_stand_in].into_iter().chain(request.args_from(2)));
         let dumped = server.calls("dump");
         client.send_raw(Request::new(&words).bytes());
         assert!(matches!(client.receive(), Reply::Error(text) if text.contains("CROSSSLOT")), "{write}");

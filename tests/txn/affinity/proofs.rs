@@ -7,8 +7,10 @@ use weft_redis::command::script::{Analysis, Unproven};
 use weft_redis::resp::Request;
 use weft_routing::route::Reach;
 use weft_routing::slot_map;
+use weft_scripts::Script;
+use weft_scripts::plan::proven_reach;
 use weft_scripts::sandbox::source::Source;
-use weft_scripts::sandbox::{Sandbox, Setting, Token, proven_reach};
+use weft_scripts::sandbox::{Options, Sandbox, Setting, Token};
 use weft_settings::affinity::Affinity;
 use weft_txn::Participant;
 
@@ -78,9 +80,10 @@ fn the_sandbox_objects_to_no_generated_call_that_is_proven() {
     let server = Server::start(Flavor::main(), &[]);
     let mut client = server.client();
     let affinity = Affinity::new(vec!["user:{id}:*".parse().unwrap(), "user:{id}".parse().unwrap()]);
-    let with_groups = Sandbox::new(&affinity, slot_map::Mode::Static);
-    let without_groups = Sandbox::new(&Affinity::none(), slot_map::Mode::Static);
+    let with_groups = Arc::new(Sandbox::new(&affinity, slot_map::Mode::Static));
+    let without_groups = Arc::new(Sandbox::new(&Affinity::none(), slot_map::Mode::Static));
     let setting = Setting::new(Token::random(), 0, 0, &Participant::Shard { name: "a".into(), db: 0 });
+    let setting = Setting { options: Options::MAY_WRITE | Options::MAY_PUBLISH, ..setting };
     let mut completed = 0;
     let mut refused = 0;
     for round in 0..2000 {
@@ -94,8 +97,10 @@ fn the_sandbox_objects_to_no_generated_call_that_is_proven() {
             continue;
         }
         let sandbox = if reach == Some(Reach::Keys) { &without_groups } else { &with_groups };
-        let script = sandbox.hold(&Source::script(text.clone().into()), Arc::new(Analysis::of(b"unproven")), false);
-        client.send_raw(script.request(&call, 2, true, &setting).bytes());
+        let script = Script::new(Source::script(text.clone().into())).sandboxed(sandbox, false);
+        let form = script.form_at(slot_map::ShardId::new(0));
+        let by_digest = script.request(&form, &call, &setting);
+        client.send_raw(Request::new(&Vec::from_iter([&b"EVAL"[..], &form.text].into_iter().chain(by_digest.args_from(2)))).bytes());
         let reply = client.receive_frame().into();
         let refusal = setting.token.refusal(&reply);
         assert!(reach.is_none() || refusal.is_none(), "{text:?} with {words:?} and {command}: {refusal:?}");

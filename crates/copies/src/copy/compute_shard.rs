@@ -31,7 +31,7 @@ use weft_redis::dump;
 use weft_redis::resp::{EXEC, MULTI, Proto, Request, ServerError, Value, elements, is_error};
 use weft_routing::route::Place;
 use weft_routing::slot_map::ShardId;
-use weft_scripts::sandbox::{Setting, Token};
+use weft_scripts::sandbox::{Options, Setting, Token};
 use weft_shards::upstream::{give_way, reply_room};
 use weft_txn::ExecError;
 use weft_txn::protocol::{Participant, denial};
@@ -371,13 +371,18 @@ impl<'a> Script<'a> {
             ("hints", hints.flat_map(|((_, id), hint)| [id.clone(), hint.encoded(&self.copies)]).collect()),
             ("pages", command.keys.iter().filter_map(|key| self.item(command, key)).flat_map(|item| item.pages.clone()).collect()),
         ];
-        let is_metered = index >= sure && (self.given.meters_straight_lines || !command.is_straight_line);
-        let letters = [(is_metered, 'd'), (self.commands.len() > 1, 'o'), (notes_use, 'u'), (limits.stand_ins > 0, 's'), (is_group, 'q')];
+        let is_metered = index >= sure && (self.given.meters_straight_lines || !command.plan().is_some_and(|plan| plan.is_straight_line));
+        let mut options = Options::empty();
+        options.set(Options::IS_METERED, is_metered);
+        options.set(Options::MAY_BE_REPEATED, self.commands.len() > 1);
+        options.set(Options::NOTES_USE, notes_use);
+        options.set(Options::HAS_STAND_INS, limits.stand_ins > 0);
+        options.set(Options::IS_IN_GROUP, is_group);
         // Lua's tables take several times the bytes of the values that a script reads and is given.
         let given = self.memory + command.request.bytes().len() + lists.iter().flat_map(|(_, list)| list).map(Bytes::len).sum::<usize>();
         let keys = command.keys.len().max(command.listed());
         Terms {
-            letters: letters.into_iter().filter_map(|(is_set, letter)| is_set.then_some(letter)).collect(),
+            options,
             steps_max: steps_max + STEPS_PER_KEY * keys,
             bytes_max: METERED_BYTES_MIN + (8 * given + BYTES_PER_KEY * keys).min(4 * METERED_BYTES_MIN),
             limits,
@@ -414,9 +419,9 @@ impl<'a> Script<'a> {
     /// The command with this index, with the copies' names in place of the keys'.
     fn on_copies(&self, index: usize) -> Request {
         let command = &self.commands[index];
-        match (command.spec.handling, &command.source) {
-            (Handling::Script, Some(source)) => {
-                sandboxed::request(command, source, &self.setting(index), self.terms(index), self.recipient())
+        match (command.spec.handling, &command.script) {
+            (Handling::Script, Some(script)) => {
+                sandboxed::request(command, script, self.setting(index), self.terms(index), self.recipient())
             }
             (Handling::Script, None) => sandboxed::unknown(command, |key| self.name(key)),
             _ => {
@@ -461,8 +466,8 @@ impl<'a> Script<'a> {
             }
         }
         let reply = if rest == 0 { reply.clone() } else { [&out, &reply[rest..]].concat().into() };
-        match &command.source {
-            Some(source) if is_error => sandboxed::in_its_words(&reply, source, command.caller.is_some()),
+        match &command.script {
+            Some(script) if is_error => script.sandboxed.in_its_words(&reply),
             _ => reply,
         }
     }

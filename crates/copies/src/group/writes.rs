@@ -7,7 +7,7 @@
 //! - Several calls use it, and a client may get notifications from its shard. That client would miss those of the earlier calls. Even a
 //!   call that only reads the key may change how it commits, and so its event.
 
-use weft_scripts::Ungrouped;
+use weft_scripts::plan::Ungrouped;
 use weft_txn::ExecError;
 
 use super::refuse_excess;

@@ -36,14 +36,12 @@ pub(crate) struct Needs {
 impl Needs {
     /// The need of `name`, which is the key at `position` of `command`.
     pub(crate) fn of(&mut self, command: &CrossShardCommand, position: usize, name: Name) -> Need {
-        if command.source.is_none() {
-            return self.raise(name, Need::Value);
-        }
+        let Some(script) = &command.script else { return self.raise(name, Need::Value) };
         if self.expects_nothing {
             return self.raise(name, Need::Nothing);
         }
-        let profile = command.profile.borrow();
-        let expected = |keys: usize| match &command.opened {
+        let profile = script.profile.borrow();
+        let expected = |keys: usize| match &script.plan.opened {
             Some(opened) if opened.contains(&name.1) => Need::Value,
             Some(_) => Need::Expiry,
             // The analysis cannot tell. A few values cost less than another run.
@@ -106,7 +104,8 @@ impl Needs {
         }
         let names = HashSet::<(u32, &[u8])>::from_iter(names.iter().map(|(db, key)| (*db, &key[..])));
         for command in commands {
-            let mut profile = command.profile.borrow_mut();
+            let Some(script) = &command.script else { continue };
+            let mut profile = script.profile.borrow_mut();
             for (position, _) in command.key_names().enumerate().filter(|(_, key)| names.contains(&(command.db, *key))) {
                 if position < command.declared() {
                     profile.raise(position, Need::Value);
@@ -119,7 +118,8 @@ impl Needs {
 
     /// Adds to the profile of `command` what a run with these `notes` has needed of its declared keys.
     pub(crate) fn profile(&self, command: &CrossShardCommand, notes: &Notes) {
-        let mut profile = command.profile.borrow_mut();
+        let Some(script) = &command.script else { return };
+        let mut profile = script.profile.borrow_mut();
         if self.is_profiling && command.declared() > 0 {
             profile.raise(command.declared() - 1, Need::Nothing);
         }
@@ -139,7 +139,7 @@ impl Needs {
         let mut left = READ_AHEAD_GROWTH.saturating_pow(self.misses - 1);
         for at in (position + 1..command.keys.len()).chain((0..position).rev()) {
             let name = command.name_at(at);
-            let may_read = command.opened.as_ref().is_none_or(|opened| opened.contains(&name.1));
+            let may_read = command.plan().and_then(|plan| plan.opened.as_ref()).is_none_or(|opened| opened.contains(&name.1));
             let need = if may_read { need } else { need.min(Need::Expiry) };
             let known = self.keys.get(&name).copied().unwrap_or_default();
             if left > 0 && known < need && known != Need::Deletion {
@@ -153,7 +153,9 @@ impl Needs {
         let name = command.name_at(position);
         if position >= command.declared() && need == Need::Value && self.keys.get(&name) == Some(&Need::Expiry) {
             self.tested_and_read += 1;
-            command.profile.borrow_mut().reads_tested_keys |= self.tested_and_read > FEW_KEYS;
+            if let Some(script) = &command.script {
+                script.profile.borrow_mut().reads_tested_keys |= self.tested_and_read > FEW_KEYS;
+            }
         }
         self.raise(name, need);
     }

@@ -136,13 +136,6 @@ pub(crate) fn may_replicate(spec: &CommandSpec) -> bool {
     spec.flags.contains(Flags::WRITE) || MAY_REPLICATE.contains(&spec.name)
 }
 
-/// Whether the first line of `script` has the flag `no-writes`.
-pub(crate) fn says_no_writes(script: &[u8]) -> bool {
-    let line = script.strip_prefix(b"#!").and_then(|rest| rest.split(|byte| *byte == b'\n').next()).unwrap_or_default();
-    let lists = line.split(u8::is_ascii_whitespace).filter_map(|word| word.strip_prefix(b"flags="));
-    lists.flat_map(|list| list.split(|byte| *byte == b',')).any(|flag| flag == b"no-writes")
-}
-
 const MAY_REPLICATE: [&str; 6] = ["eval", "evalsha", "fcall", "pfcount", "publish", "spublish"];
 
 #[cfg(test)]

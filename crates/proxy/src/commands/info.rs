@@ -76,7 +76,7 @@ impl InfoCommand {
             blocked_clients: self.waiting.blocked() + self.registry.pause().waiting(),
             blocking_keys: if sections.contains(Sections::CLIENTS) { self.waiting.keys() } else { (0, 0) },
             tracking: self.tracking.now(),
-            cached_scripts: self.scripts.texts.len(),
+            cached_scripts: self.scripts.table.known_count(),
             metrics: &self.metrics.since_reset(),
             usage: ProcessUsage::read(),
             memory: &memory,

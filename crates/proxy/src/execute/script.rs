@@ -1,11 +1,11 @@
 //! Clients' scripts and functions whose keys are at one participant.
 //!
-//! Each call is a link of a [chain](weft_txn::chain): it goes by its digest, inside a guard that checks its locks. A script that may make
-//! up key names also gets a [`sandbox`]. A cluster needs that too: the node with the script's slot has thousands of other slots, and would
+//! Each call is a link of a [chain](weft_txn::chain): it goes by its digest, inside a guard that checks its locks. Its
+//! [plan](weft_scripts::plan) says whether it also gets a [`sandbox`]. A cluster needs that too: the node with the script's slot has thousands of other slots, and would
 //! let it use keys there without a check of their locks. All this needs the text, which proxies [store](crate::scripts) for each other.
 //! A function becomes a script ([`sandbox::source`]), and weft asks the shard for its text with each call.
 //!
-//! If the analysis computes the names of its other keys, and the participant has them, the call declares them first ([`computed`]).
+//! If the analysis computes the names of its other keys, and the participant has them, the call declares them first.
 //!
 //! | what happens | what follows |
 //! |---|---|
@@ -19,6 +19,7 @@
 
 pub(crate) mod call;
 pub(crate) mod chain;
+pub(crate) mod planning;
 mod scan;
 mod transaction;
 pub(crate) mod views;
@@ -28,20 +29,21 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use weft_copies::CrossShardCommand;
-use weft_redis::acl::User;
 use weft_redis::command;
 use weft_redis::resp::{Request, ServerError, error_reply, is_error};
 use weft_routing::route::{self, Reach, Route, Routed};
-use weft_scripts::computed;
+use weft_routing::slot_map::SlotMap;
+use weft_scripts::plan::{CallWay, Occasion};
 use weft_scripts::sandbox::{self, Remedy};
 use weft_txn::chain::{ChainKind, Form};
 use weft_txn::{ExecError, single};
 
-use self::call::{Outcome, Run, Script, ScriptCall, Strayed};
+use self::call::{Outcome, Run, ScriptCall, Strayed};
 use self::chain::Chained;
-use super::{Executor, Services};
+use self::planning::CallPlanner;
+use super::Executor;
 use crate::paused::{as_read_only, or_detour};
-use crate::scripts::{is_loaded_by, routed_to};
+use crate::scripts::{is_function, is_loaded_by, routed_to};
 
 impl Executor {
     /// Runs a script or function whose keys are at one participant.
@@ -52,38 +54,53 @@ impl Executor {
         if routed.keys.is_empty() {
             routed.place = Box::pin(self.services.engine.shards.place_without_keys(routed.place)).await;
         }
-        let script = match Script::known(self, &routed) {
-            Some(script) => Some(script),
-            None => Box::pin(Script::find(self, &routed)).await?,
-        };
-        match script {
-            Some(script) if script.expects_copies(&self.services, &routed) && script.has_first_key(&self.services, &routed) => {
-                Box::pin(self.begin_on_copies(script, routed)).await
-            }
-            Some(script) => self.call(script, routed, Run::first()).await,
-            None => Box::pin(self.call_without_text(routed)).await,
+        let Some(run) = self.first_run(&routed, Occasion::Alone).await? else { return Box::pin(self.call_without_text(routed)).await };
+        let plan = run.plan(self);
+        match plan.way {
+            CallWay::WithoutText => Box::pin(self.call_without_text(routed)).await,
+            CallWay::OnCopies => Box::pin(self.begin_on_copies(run)).await,
+            CallWay::Guarded | CallWay::Sandboxed => self.call(&ScriptCall::of(self, run, plan)?).await,
         }
     }
 
-    /// [`Services::with_computed_keys`] for a `call` that is about to run.
+    /// The planner for its client's calls on this `occasion`.
+    pub(crate) fn call_planner<'a>(&'a self, map: &'a SlotMap, occasion: Occasion) -> CallPlanner<'a> {
+        CallPlanner::new(&self.services, map, self.restricted_user(), occasion)
+    }
+
+    /// [`CallPlanner::declare`] for a `call` that is about to run.
     pub(crate) fn declare_computed_keys(&self, call: &Routed) -> Option<Routed> {
         let services = &self.services;
-        let declared = services.with_computed_keys(call, self.restricted_user())?;
+        let declared = self.call_planner(&services.upstreams.map(), Occasion::Alone).declare(call)?;
         let names = declared.keys[call.keys.len()..].iter().map(|key| declared.request.arg_bytes(key.index as usize));
         services.tracker.remember_given(&Vec::from_iter(names));
         Some(declared)
     }
 
-    /// Runs a call on copies because the last call of its `script` has needed them. This one may not.
-    async fn begin_on_copies(&self, script: Script, routed: Routed) -> Result<Bytes, ExecError> {
-        match self.compute(routed.clone().into()).await {
-            Err(error) if may_work_in_place(&error) => self.call(script, routed, Run::without_history()).await,
-            reply => reply,
+    /// `None` if weft has no text for `routed`, or needs none.
+    async fn first_run(&self, routed: &Routed, occasion: Occasion) -> Result<Option<Run>, ExecError> {
+        match Run::of_known(&self.services, routed, occasion) {
+            Some(run) => Ok(Some(run)),
+            None => Box::pin(Run::of_unknown(self, routed, occasion)).await,
         }
     }
 
-    async fn call(&self, script: Script, routed: Routed, run: Run) -> Result<Bytes, ExecError> {
-        match self.run_once(&ScriptCall::of(self, script, routed, run)?).await? {
+    /// Runs a call on copies because the last call of its script has needed them. This one may not.
+    async fn begin_on_copies(&self, mut run: Run) -> Result<Bytes, ExecError> {
+        match self.compute(run.routed.clone().into()).await {
+            Err(error) if may_work_in_place(&error) => run.occasion = Occasion::Retry,
+            reply => return reply,
+        }
+        self.call(&self.in_place(run)?).await
+    }
+
+    fn in_place(&self, run: Run) -> Result<ScriptCall, ExecError> {
+        let plan = run.plan(self);
+        ScriptCall::of(self, run, plan)
+    }
+
+    async fn call(&self, call: &ScriptCall) -> Result<Bytes, ExecError> {
+        match self.run_once(call).await? {
             Outcome::Answered(answer) => Ok(answer.deliver(self).await),
             Outcome::Strayed(strayed) => Box::pin(self.run_again(strayed)).await,
         }
@@ -99,31 +116,31 @@ impl Executor {
                 Remedy::Copies if limit > 0 => Vec::new(),
                 _ => return Ok(strayed.give_up(services).deliver(self).await),
             };
-            let Strayed { script, routed, mut run, .. } = *strayed;
+            let mut run = strayed.run;
             run.hidden += more.len();
             services.tracker.remember_given(&more);
-            let request = sandbox::with_hidden(&routed.request, routed.keys.len(), &more);
+            let spec = run.routed.spec;
+            let request = sandbox::with_hidden(&run.routed.request, run.routed.keys.len(), &more);
             let map = services.upstreams.map();
-            let keys = match route::route(&map, self.db, routed.spec, &request) {
+            let on_copies = match route::route(&map, self.db, spec, &request) {
                 // Its further keys will be of the same group.
                 Ok(Route::One(next)) if more.iter().any(|key| map.affinity().group(key).is_some()) => {
-                    match self.run_once(&ScriptCall::of(self, script, next, run)?).await? {
-                        Outcome::Answered(answer) => return Ok(answer.deliver(self).await),
-                        Outcome::Strayed(again) => strayed = again,
-                    }
-                    continue;
+                    run.routed = next;
+                    None
                 }
-                Ok(Route::One(next)) => next.keys.iter().map(|key| (*key, next.place)).collect(),
-                Ok(Route::Several(keys)) => keys,
-                Err(error) => return Err(ExecError::Rejected(error.text(routed.spec))),
+                Ok(Route::One(next)) => Some(CrossShardCommand::from(next)),
+                Ok(Route::Several(keys)) => Some(CrossShardCommand::new(spec, request, self.db, keys)),
+                Err(error) => return Err(ExecError::Rejected(error.text(spec))),
             };
-            let command = CrossShardCommand::new(routed.spec, request, self.db, keys);
-            match self.compute(command.hiding(run.hidden).repeating(&run.draws)).await {
-                // It may have left only because earlier calls have needed copies.
-                Err(error) if run.follows_history && more.is_empty() && may_work_in_place(&error) => run.follows_history = false,
-                reply => return reply,
+            if let Some(command) = on_copies {
+                match self.compute(command.hiding(run.hidden).repeating(&run.draws)).await {
+                    // It may have left only because earlier calls have needed copies.
+                    Err(error) if run.occasion != Occasion::Retry && more.is_empty() && may_work_in_place(&error) => {}
+                    reply => return reply,
+                }
+                run.occasion = Occasion::Retry;
             }
-            match self.run_once(&ScriptCall::of(self, script, routed, run)?).await? {
+            match self.run_once(&self.in_place(run)?).await? {
                 Outcome::Answered(answer) => return Ok(answer.deliver(self).await),
                 Outcome::Strayed(again) => strayed = again,
             }
@@ -143,7 +160,7 @@ impl Executor {
         } else {
             or_detour(pin!(self.send_call(call)), detour).await?
         };
-        if call.script.is_new && is_loaded_by(&replies[0]) {
+        if call.is_new && is_loaded_by(&replies[0]) {
             Box::pin(services.scripts.share(call.routed.spec, &call.routed.request)).await;
         }
         Ok(call.read(self, &replies, begun))
@@ -159,7 +176,7 @@ impl Executor {
                 return Ok(replies);
             }
         }
-        if call.script.is_new
+        if call.is_new
             && let Some(replies) = Box::pin(self.introduce(call)).await?
         {
             return Ok(replies);
@@ -168,7 +185,7 @@ impl Executor {
         let form = if call.routed.keys.is_empty() && self.services.engine.shards.abilities().keep_to_one_slot() {
             // A service's endpoint finds the server of a MULTI by its keys.
             Form::Bare
-        } else if call.script.is_new && !call.script.is_in_runner() {
+        } else if call.is_new && !call.is_in_runner() {
             Form::Text
         } else {
             Form::Digest
@@ -186,13 +203,13 @@ impl Executor {
     async fn introduce(&self, call: &ScriptCall) -> Result<Option<Vec<Bytes>>, ExecError> {
         let engine = &self.services.engine;
         // Other proxies rely on a single server to have the client's own text, and EVAL leaves it there.
-        if !self.services.scripts.cache.is_sharded() && call.script.sandbox.is_none() {
+        if !self.services.scripts.cache.is_sharded() && call.sandboxed.is_none() {
             match self.pass_through(&call.link.commands()[0]).await {
                 Err(ExecError::Refused(_)) => {}
                 reply => return Ok(Some(vec![reply?])),
             }
         }
-        let text = call.script.source.text();
+        let text = call.script.source().text();
         let (flags, code) = command::script::split(text);
         let mut words = engine.shards.eval_at(call.routed.place.shard, "");
         // A server may refuse a script for its flags, and still cache it. So the trial has only a first line that the server has to judge.
@@ -213,18 +230,30 @@ impl Executor {
         // Outside MULTI a full server decides script by script, but only a guard can check locks there.
         if matches!(&result, Err(ExecError::Refused(error)) if ServerError::Oom.matches(error)) {
             if !routed.keys.is_empty() {
-                if let Some(script) = Script::function(self, &routed).await? {
-                    return self.call(script, routed, Run::first()).await;
+                if is_function(routed.spec)
+                    && let Some(script) = services.scripts.find(routed.spec, &routed.request, Some(routed.place.shard)).await?
+                {
+                    return self.call(&self.in_place(Run::first(script, &routed, Occasion::Alone))?).await;
                 }
                 command = as_unknown(command);
             }
             result = self.pass_through(&Routed { keys: command::Keys::new(), reach: Reach::Keys, ..command }).await;
         }
-        if result.as_ref().is_ok_and(|reply| is_found(reply)) {
-            services.scripts.cache.usages.note(&routed.request, 1, 1, begun.elapsed());
-            services.scripts.note_proof(routed.spec, &routed.request);
+        if let Ok(reply) = &result {
+            self.note_call_without_text(&routed, reply, begun);
         }
         result
+    }
+
+    /// Counts the call `routed` for WEFT SCRIPTS, if its `reply` shows that the server has the script.
+    fn note_call_without_text(&self, routed: &Routed, reply: &[u8], begun: Instant) {
+        if ServerError::NoScript.matches(reply) || reply.starts_with(b"-ERR Function not found") {
+            return;
+        }
+        let (_, plan) = self.call_planner(&self.services.upstreams.map(), Occasion::Alone).look_up(&routed.into());
+        let usages = &self.services.scripts.cache.usages;
+        usages.note(&routed.request, 1, 1, begun.elapsed());
+        usages.note_proof(&routed.request, &plan);
     }
 
     /// What a server gets for `routed`, a call for which weft has no text.
@@ -250,24 +279,6 @@ impl Executor {
     }
 }
 
-impl Services {
-    /// `call` with the keys that weft computes among its KEYS, if it can [run in place](computed::declared) that way. A `restricted` user
-    /// must have the right to declare them.
-    pub(crate) fn with_computed_keys(&self, call: &Routed, restricted: Option<&User>) -> Option<Routed> {
-        let analysis = self.scripts.cache.analysis_of_call(call.spec, &call.request)?;
-        if analysis.uses_only_keys() || !self.scripts.cache.is_sharded() {
-            return None;
-        }
-        let declared = computed::declared(&analysis, call, &self.upstreams.map(), self.undeclared_keys_max())?;
-        // The call may not take the branch with these keys, and can then do without their shard.
-        if call.keys.is_empty() && !self.engine.shards.is_well(declared.place.shard) {
-            return None;
-        }
-        let is_allowed = restricted.is_none_or(|user| user.check(declared.spec, &declared.request, declared.place.db).is_ok());
-        is_allowed.then_some(declared)
-    }
-}
-
 /// Whether commands that got `error` on copies may be tried where their keys are. For example, the values are too large, or the shards
 /// take no locks. A script that a user has killed must not start again.
 fn may_work_in_place(error: &ExecError) -> bool {
@@ -276,11 +287,6 @@ fn may_work_in_place(error: &ExecError) -> bool {
         ExecError::Refused(_) => true,
         _ => false,
     }
-}
-
-/// Whether a server knows the script or function of a call that it has answered with `reply`.
-fn is_found(reply: &[u8]) -> bool {
-    !ServerError::NoScript.matches(reply) && !reply.starts_with(b"-ERR Function not found")
 }
 
 /// `routed`, a call of a script whose text weft lacks, as the call of a script that no server has.

@@ -7,7 +7,7 @@ use weft_redis::resp::{Proto, ReplyWriter, Request, elements, error_reply};
 use weft_routing::route;
 use weft_txn::ExecError;
 
-use super::texts::Origin;
+use super::table::Origin;
 use super::{Scripts, digest_of, is_loaded_by};
 use crate::queue::Queue;
 
@@ -35,7 +35,7 @@ impl Scripts {
         let mut digests = Vec::new();
         let mut loads = Vec::new();
         for (digest, text) in texts_called_later(queue) {
-            if self.cache.texts.insert(&digest, text) {
+            if self.cache.table.make_known(&Bytes::copy_from_slice(text)) {
                 digests.push(digest);
                 loads.push(Request::new(&[&b"SCRIPT"[..], b"LOAD", text]));
             }
@@ -46,7 +46,7 @@ impl Scripts {
         let results = join_all(loads.iter().map(|load| self.engine.shards.answering_shards(load, Proto::Resp2))).await;
         for (digest, replies) in digests.iter().zip(results) {
             if !replies.iter().flatten().all(|reply| is_loaded_by(reply)) {
-                self.cache.texts.remove(digest);
+                self.cache.table.remove(digest);
             }
         }
         digests
@@ -55,7 +55,7 @@ impl Scripts {
     /// Undoes [`preload`](Self::preload) for a transaction that did not run.
     pub(crate) fn unload(&self, digests: &[Bytes]) {
         for digest in digests {
-            self.cache.texts.remove(digest);
+            self.cache.table.remove(digest);
         }
     }
 
@@ -64,10 +64,9 @@ impl Scripts {
         let replies = self.engine.shards.answering_shards(request, proto).await?;
         let is_accepted = replies.iter().any(|reply| !route::is_error(reply));
         if is_accepted && replies.iter().all(|reply| is_loaded_by(reply)) {
-            let text = request.arg(2);
-            let digest = digest_of(text);
-            self.cache.texts.insert(&digest, text);
-            self.store(&digest, text, Origin::ScriptLoad).await;
+            let text = request.arg_bytes(2);
+            self.cache.table.make_known(&text);
+            self.store(&digest_of(&text), &text, Origin::ScriptLoad).await;
         }
         Ok(replies)
     }
@@ -86,7 +85,7 @@ impl Scripts {
             let exists = if self.cache.needs_all_texts() {
                 self.exists(digest).await
             } else {
-                at_server.get(index).is_some_and(|found| found == ":1\r\n") || self.cache.texts.get(digest).is_some()
+                at_server.get(index).is_some_and(|found| found == ":1\r\n") || self.cache.table.known(digest).is_some()
             };
             reply.integer(i64::from(exists));
         }
@@ -105,7 +104,7 @@ impl Scripts {
             tracing::warn!(%error, "other proxies will still know the scripts of clients");
         }
         let flushed = self.engine.shards.every_shard(request, 0, proto).await;
-        self.cache.clear();
+        self.cache.table.clear();
         // The shards have dropped the scripts of the commit protocol too.
         self.engine.shards.load_scripts().await;
         flushed

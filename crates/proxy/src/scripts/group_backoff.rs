@@ -1,14 +1,14 @@
 //! Admits fewer calls of a script to groups for a while, after groups of them have failed.
 //!
 //! Each failure wastes a run. Without a back-off, groups could cost the shards more than calls that run alone. The back-off only saves
-//! work: each group [checks its own limits](weft_scripts::Ungrouped), whatever earlier ones have shown.
+//! work: each group [checks its own limits](weft_scripts::plan::Ungrouped), whatever earlier ones have shown.
 //!
 //! | After | what follows |
 //! |---|---|
 //! | two groups in a row that had slow calls | the next [`CALLS_BARRED`] calls run alone |
 //! | a group that had too many calls | groups have room for half that number fewer, and regain one place with [`CALLS_PER_PLACE`] calls |
 
-use weft_scripts::Ungrouped;
+use weft_scripts::plan::Ungrouped;
 
 /// The most calls in a group.
 pub(crate) const CALLS_MAX: usize = 64;

@@ -15,6 +15,7 @@
 
 use std::collections::BTreeMap;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -23,13 +24,14 @@ use tokio::time::{sleep, timeout};
 use weft_redis::command::{CommandSpec, Flags};
 use weft_redis::resp::{Info, Proto, Request, ServerError, Value};
 use weft_routing::route::Place;
+use weft_scripts::Script;
+use weft_scripts::sandbox::source::Source;
 use weft_settings::threshold::Threshold;
 use weft_txn::{ExecError, internal_keys, part};
 
-use super::texts::Origin;
+use super::table::Origin;
 use super::{DIGEST_BYTES, Scripts, digest_of, is_by_text, routed_to};
 use crate::barrier::Barrier;
-use crate::clients::pause;
 use crate::paused::or_detour;
 
 /// A script that this process knows, and that the store lacks or may lack.
@@ -41,21 +43,19 @@ pub(crate) struct Unshared {
 }
 
 impl Scripts {
-    /// The text with this digest, which may be in upper or lower case. `None` if neither this process nor the store has it.
-    pub(crate) async fn find_text(&self, digest: &[u8]) -> Result<Option<Bytes>, ExecError> {
-        if let Some(text) = self.cache.texts.get(digest) {
-            return Ok(Some(text));
+    /// The script with this digest, which may be in upper or lower case. `None` if neither this process nor the store has it.
+    pub(super) async fn find_by_digest(&self, digest: &[u8]) -> Result<Option<Arc<Script>>, ExecError> {
+        if let Some(script) = self.cache.table.known(digest) {
+            return Ok(Some(script));
         }
-        let text = self.read_text(digest).await?;
-        if let Some(text) = &text {
-            self.cache.texts.insert(&digest_of(text), text);
-        }
-        Ok(text)
+        let Some(text) = self.read_text(digest).await? else { return Ok(None) };
+        self.cache.table.make_known(&text);
+        Ok(Some(self.cache.table.of(&Source::script(text))))
     }
 
     /// Looks the script with this digest up, and returns whether that failed because the store is down or loading.
     pub(crate) async fn cannot_find(&self, digest: &[u8]) -> bool {
-        match self.unless_store_is_down(self.find_text(digest)).await {
+        match self.unless_store_is_down(self.find_by_digest(digest)).await {
             Err(ExecError::Refused(error)) => ServerError::Loading.matches(&error),
             found => found.is_err(),
         }
@@ -66,10 +66,9 @@ impl Scripts {
         if !is_by_text(spec) {
             return;
         }
-        let text = request.arg(1);
-        let digest = digest_of(text);
-        if self.cache.texts.insert(&digest, text) {
-            self.store_evaluated(spec, &digest, text).await;
+        let source = Source::script(request.arg_bytes(1));
+        if self.cache.table.make_known(source.text()) {
+            self.store_evaluated(spec, &digest_of(source.text()), &source).await;
         }
     }
 
@@ -79,8 +78,8 @@ impl Scripts {
         let mut evals = BTreeMap::new();
         for (spec, request) in calls {
             let is_stored = is_by_text(spec) && request.arg(1).len() <= EVAL_BYTES_MAX && self.cache.needs_all_texts();
-            if is_stored && let Some((digest, _)) = self.cache.known_text(spec, request) {
-                evals.insert(digest, spec);
+            if is_stored && let Some(script) = self.cache.known_script(spec, request) {
+                evals.insert(script.digest().clone(), spec);
             }
         }
         let checks = evals.into_iter().map(|(digest, spec)| self.check_shared(spec, digest));
@@ -91,30 +90,31 @@ impl Scripts {
     pub(crate) async fn share_again(&self, scripts: Vec<Unshared>) {
         for script in scripts {
             if script.is_store_slow {
-                self.cache.texts.mark_pending(&script.digest, Origin::Eval);
-            } else if let Some(text) = self.cache.texts.get(&script.digest) {
-                Box::pin(self.store_evaluated(script.spec, &script.digest, &text)).await;
+                self.cache.table.mark_pending(&script.digest, Origin::Eval);
+            } else if let Some(known) = self.cache.table.known(&script.digest) {
+                Box::pin(self.store_evaluated(script.spec, &script.digest, known.source())).await;
             }
         }
     }
 
-    /// Whether a call of `spec` may send its script to a shard that lacks it. It may not if a client has flushed the script through another
+    /// Whether a call of `spec` may send its `script` to a shard that lacks it. It may not if a client has flushed the script through another
     /// proxy, and no EVAL has sent the text since.
-    pub(crate) async fn may_reload(&self, spec: &CommandSpec, digest: &Bytes, text: &[u8]) -> bool {
-        if self.cache.resent.take(digest) || is_by_text(spec) {
+    pub(crate) async fn may_reload(&self, spec: &CommandSpec, script: &Script) -> bool {
+        let digest = script.digest();
+        if self.cache.table.take_resent(digest) || is_by_text(spec) {
             // If a flush is the cause, it has emptied the store too.
-            self.cache.texts.insert(digest, text);
+            self.cache.table.make_known(script.source().text());
             if self.cache.is_sharded() {
-                self.store_evaluated(spec, digest, text).await;
+                self.store_evaluated(spec, digest, script.source()).await;
             } else {
-                self.reload_at_single_server(digest, text).await;
+                self.reload_at_single_server(script).await;
             }
             return true;
         }
         if !self.cache.is_sharded() || self.exists(digest).await {
             return true;
         }
-        self.cache.texts.remove(digest);
+        self.cache.table.remove(digest);
         false
     }
 
@@ -137,9 +137,9 @@ impl Scripts {
 
     /// Whether a sharded deployment has the script with this digest. The store decides; where it cannot, this process's cache does.
     pub(super) async fn exists(&self, digest: &[u8]) -> bool {
-        let cached = self.cache.texts.get(digest);
-        let is_too_long = cached.as_ref().is_some_and(|text| text.len() > EVAL_BYTES_MAX);
-        if is_too_long || self.cache.texts.is_pending(digest) {
+        let cached = self.cache.table.known(digest);
+        let is_too_long = cached.as_ref().is_some_and(|script| script.source().text().len() > EVAL_BYTES_MAX);
+        if is_too_long || self.cache.table.is_pending(digest) {
             return true;
         }
         match self.unless_store_is_down(self.read_text(digest)).await {
@@ -151,7 +151,7 @@ impl Scripts {
     /// Writes a text to the store. If that fails or is cancelled, the text stays pending.
     pub(super) async fn store(&self, digest: &Bytes, text: &[u8], origin: Origin) {
         // Until the store has the text, no other call may conclude that the script was flushed.
-        let _writing = self.cache.texts.mark_pending(digest, origin);
+        let _writing = self.cache.table.mark_pending(digest, origin);
         if let Err(error) = self.write_text(digest, text, origin).await {
             tracing::warn!(%error, "other proxies do not know a script of a client yet");
         }
@@ -167,16 +167,17 @@ impl Scripts {
     async fn store_next_pending(&self, barrier: &Barrier) -> bool {
         let _running = barrier.enter().await;
         let Ok(_no_flush) = self.cache.flush_lock.try_write() else { return false };
-        let Some((digest, text, origin)) = self.cache.texts.next_pending() else { return false };
-        self.write_text(&digest, &text, origin).await.is_ok()
+        let Some((script, origin)) = self.cache.table.next_pending() else { return false };
+        self.write_text(script.digest(), script.source().text(), origin).await.is_ok()
     }
 
     /// Stores the text of an EVAL. That is a write, so a read-only call does not wait for it while the store's shard is paused.
-    async fn store_evaluated(&self, spec: &CommandSpec, digest: &Bytes, text: &[u8]) {
+    async fn store_evaluated(&self, spec: &CommandSpec, digest: &Bytes, source: &Source) {
+        let text = source.text();
         if !self.cache.needs_all_texts() || text.len() > EVAL_BYTES_MAX {
             return;
         }
-        let is_read_only = spec.flags.contains(Flags::READONLY) || pause::says_no_writes(text);
+        let is_read_only = spec.flags.contains(Flags::READONLY) || source.says_no_writes();
         let stop_waiting = async || {
             let place = self.store_place().ok()?;
             (is_read_only && self.detours.is_paused(place, Proto::Resp2).await).then_some(())
@@ -185,26 +186,26 @@ impl Scripts {
     }
 
     async fn check_shared(&self, spec: &'static CommandSpec, digest: Bytes) -> Option<Unshared> {
-        if self.cache.texts.is_pending(&digest) {
+        if self.cache.table.is_pending(&digest) {
             return None;
         }
         let sent = Instant::now();
         let check = async { self.call_store(&[b"HEXISTS", &self.store_key(Origin::Eval)?, &digest]).await };
         let reply = timeout(CHECK_TIMEOUT.duration(), self.unless_store_is_down(check)).await;
         if matches!(reply, Ok(Ok(Value::Integer(1)))) {
-            self.cache.resent.confirm(&digest, sent);
+            self.cache.table.confirm(&digest, sent);
             return None;
         }
         Some(Unshared { spec, digest, is_store_slow: !matches!(reply, Ok(Ok(_))) })
     }
 
     /// Gives a single server the client's own text back. Other proxies call that, while this one calls a text with a lock check around it.
-    async fn reload_at_single_server(&self, digest: &[u8], text: &[u8]) -> Option<()> {
+    async fn reload_at_single_server(&self, script: &Script) -> Option<()> {
         // Without its sandbox, such a script would see weft's internal keys.
-        if self.cache.analysis(text).may_look_around(None) {
+        if script.may_look_around() {
             return None;
         }
-        let exists = self.call_store(&[b"SCRIPT", b"EXISTS", digest]).await.ok()?;
+        let exists = self.call_store(&[b"SCRIPT", b"EXISTS", script.digest()]).await.ok()?;
         if !matches!(exists.items()?, [Value::Integer(0)]) {
             return None;
         }
@@ -212,7 +213,7 @@ impl Scripts {
         let info = self.call_store(&[b"INFO", b"memory"]).await.ok()?;
         let cached: usize = Info::new(info.text()?).number("number_of_cached_scripts")?;
         if cached < SERVER_EVAL_SCRIPTS_MAX {
-            self.call_store(&[b"SCRIPT", b"LOAD", text]).await.ok()?;
+            self.call_store(&[b"SCRIPT", b"LOAD", script.source().text()]).await.ok()?;
         }
         Some(())
     }
@@ -238,7 +239,7 @@ impl Scripts {
             Origin::Eval => &[b"EVAL", INSERT_AND_EVICT, b"1", &key, digest, text],
         };
         self.unless_store_is_down(self.call_store(words)).await?;
-        self.cache.texts.mark_stored(digest, origin);
+        self.cache.table.mark_stored(digest, origin);
         Ok(())
     }
 

@@ -10,7 +10,7 @@ use weft_copies::{CrossShardCommand, Profile, Search};
 use weft_redis::command::script::Unproven;
 use weft_redis::resp::{ReplyWriter, Request};
 use weft_routing::slot_map::Mode;
-use weft_scripts::Ungrouped;
+use weft_scripts::plan::{CallPlan, Ungrouped};
 
 use super::group_backoff::GroupBackoff;
 use crate::clients::call::script_name as name;
@@ -56,9 +56,11 @@ impl Usages {
         });
     }
 
-    /// Notes that the call `request` has no proof.
-    pub(super) fn note_unproven(&self, request: &Request, reason: Unproven) {
-        self.update(&name(request), |usage| usage.unproven = Some(reason));
+    /// Notes why the call `request` has no proof, if its `plan` has none.
+    pub(crate) fn note_proof(&self, request: &Request, plan: &CallPlan) {
+        if let Err(reason) = plan.proof {
+            self.update(&name(request), |usage| usage.unproven = Some(reason));
+        }
     }
 
     /// Notes the `obstacle` that keeps the call `request` out of groups.
@@ -88,7 +90,9 @@ impl Usages {
             usage.runs += search.runs;
             usage.time += time;
             usage.backoff.note_end();
-            usage.profile.get_or_insert_default().add(&command.profile.borrow());
+            if let Some(script) = &command.script {
+                usage.profile.get_or_insert_default().add(&script.profile.borrow());
+            }
             if apart.is_some() {
                 usage.cross_shard_calls += 1;
                 usage.apart = apart;

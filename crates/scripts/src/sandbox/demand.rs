@@ -1,6 +1,7 @@
 //! When a script is due for a sandbox of its own at a shard, in place of the [runner].
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use foldhash::HashMap;
 use weft_routing::slot_map::ShardId;
@@ -9,14 +10,12 @@ use super::runner;
 
 /// How often a script has run in the runner, and which shards have its own sandbox.
 #[derive(Debug)]
-pub struct Demand(Mutex<Counts>);
-
-#[derive(Debug)]
-struct Counts {
-    calls: usize,
+pub struct Demand {
+    /// All sandboxes of the script share this count.
+    calls: Arc<AtomicUsize>,
     /// From so many calls on, weft asks a shard for room.
     first_due: usize,
-    shards: HashMap<ShardId, Standing>,
+    shards: Mutex<HashMap<ShardId, Standing>>,
 }
 
 /// What a shard has answered.
@@ -28,45 +27,47 @@ enum Standing {
 }
 
 impl Demand {
-    /// For the script `source`, before its first call.
-    pub fn new(source: &[u8]) -> Self {
-        Self(Mutex::new(Counts { calls: 0, first_due: runner::calls_max(source), shards: HashMap::default() }))
+    /// For the script `source`, which has had so many `calls`.
+    pub(super) fn new(source: &[u8], calls: &Arc<AtomicUsize>) -> Self {
+        Self { calls: Arc::clone(calls), first_due: runner::calls_max(source), shards: Mutex::default() }
     }
 
     /// Counts a call in the runner.
-    pub fn count_call(&self) {
-        self.lock().calls += 1;
+    pub(super) fn count_call(&self) {
+        self.calls.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Whether `shard` has got the script's own sandbox.
-    pub fn is_loaded_at(&self, shard: ShardId) -> bool {
-        self.lock().shards.get(&shard) == Some(&Standing::Loaded)
+    pub(super) fn is_loaded_at(&self, shard: ShardId) -> bool {
+        self.shards().get(&shard) == Some(&Standing::Loaded)
     }
 
     /// Whether it is time to ask `shard` for room.
     pub fn is_due_at(&self, shard: ShardId) -> bool {
-        let counts = self.lock();
-        match counts.shards.get(&shard) {
-            None => counts.calls >= counts.first_due,
-            Some(Standing::DueAt(calls)) => counts.calls >= *calls,
+        match self.shards().get(&shard) {
+            None => self.calls() >= self.first_due,
+            Some(Standing::DueAt(calls)) => self.calls() >= *calls,
             Some(Standing::Loaded) => false,
         }
     }
 
     /// Records the answer of `shard`.
     pub fn note(&self, shard: ShardId, is_loaded: bool) {
-        let mut counts = self.lock();
-        let standing = if is_loaded { Standing::Loaded } else { Standing::DueAt((counts.calls + 1).next_multiple_of(BUSY_CALLS)) };
-        counts.shards.insert(shard, standing);
+        let standing = if is_loaded { Standing::Loaded } else { Standing::DueAt((self.calls() + 1).next_multiple_of(BUSY_CALLS)) };
+        self.shards().insert(shard, standing);
     }
 
     /// Whether the script may use the whole budget of a shard.
     pub fn is_busy(&self) -> bool {
-        self.lock().calls >= BUSY_CALLS
+        self.calls() >= BUSY_CALLS
     }
 
-    fn lock(&self) -> MutexGuard<'_, Counts> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn calls(&self) -> usize {
+        self.calls.load(Ordering::Relaxed)
+    }
+
+    fn shards(&self) -> MutexGuard<'_, HashMap<ShardId, Standing>> {
+        self.shards.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -9,6 +9,8 @@ use weft_settings::affinity::Affinity;
 use weft_txn::protocol::linker::{Linker, MEMBERS, SCANS};
 use weft_txn::protocol::lua_text::code;
 
+use super::options::Options;
+
 /// Which keys a script may use. Each has a module in `lua/scope/`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
@@ -72,7 +74,7 @@ impl Scope {
             "touches" => quoted(&Touch::for_lua(|touch| touch.writes != Writes::Never)),
             "rules" => quoted(&command::lua_rules()),
             "needs" => quoted(&command::lua_needs()),
-            _ => quoted(self.error_text(name)),
+            _ => Options::constant(name).unwrap_or_else(|| quoted(self.error_text(name))),
         }
     }
 

@@ -17,7 +17,7 @@ pub(super) fn text(flags: &[u8], sandbox_code: &[u8]) -> Bytes {
 }
 
 /// The argument that makes a runner run `source`. Its lines keep their numbers.
-pub fn argument(source: &[u8], is_metered: bool) -> Bytes {
+pub(super) fn argument(source: &[u8], is_metered: bool) -> Bytes {
     let (flags, _) = split(source);
     let text = joined(source, call_of_sandbox().as_bytes(), is_metered);
     text.slice(flags.len().saturating_sub(1)..)

@@ -39,13 +39,20 @@ impl Source {
         self.function.is_some()
     }
 
+    /// Whether its first line has the flag `no-writes`.
+    pub fn says_no_writes(&self) -> bool {
+        let line = self.text.strip_prefix(b"#!").and_then(|rest| rest.split(|byte| *byte == b'\n').next()).unwrap_or_default();
+        let lists = line.split(u8::is_ascii_whitespace).filter_map(|word| word.strip_prefix(b"flags="));
+        lists.flat_map(|list| list.split(|byte| *byte == b',')).any(|flag| flag == b"no-writes")
+    }
+
     /// Restores the client's name in `reply` to an EVAL of the text.
     pub fn as_called(&self, reply: &Bytes) -> Bytes {
         if is_error(reply) { self.in_its_words(reply, &digest(&self.text)) } else { reply.clone() }
     }
 
     /// Restores the client's name in `error`, from a server that knows the text as `as_run`.
-    pub fn in_its_words(&self, error: &Bytes, as_run: &str) -> Bytes {
+    pub(super) fn in_its_words(&self, error: &Bytes, as_run: &str) -> Bytes {
         match &self.function {
             None => replace(error, as_run.as_bytes(), digest(&self.text).as_bytes()),
             Some(name) => {

@@ -13,6 +13,7 @@ use weft_redis::resp::{ReplyWriter, Request, error_reply};
 use weft_routing::plan::{Pending, Placed, Plan, Planner, Way};
 use weft_routing::route::{self, Located, Place, Reach, Route, RouteError, Routed};
 use weft_routing::slot_map::SlotMap;
+use weft_scripts::plan::{Call, CallWay, Occasion};
 use weft_txn::path::{Batcher, Duty, InFlight, Path};
 use weft_txn::{NAMED_MAX, part};
 
@@ -31,6 +32,8 @@ struct Explanation {
     /// `None` if they depend on the data, or on the state of the connection.
     round_trips: Option<i64>,
     keys: Vec<(KeyRef, Place)>,
+    /// The proof of a script or function, or why it has none.
+    proof: Option<Result<Reach, Unproven>>,
 }
 
 /// The reply to `request`, which is a WEFT EXPLAIN of `client`.
@@ -46,15 +49,14 @@ pub(crate) async fn explain(executor: &Executor, client: &ClientState, request: 
     if let Err(error) = command::lookup(&request) {
         catalogue::learn_all(&executor.services.engine.shards, command::question(&request, error)).await;
     }
-    let lacks_text = lacks_text(&executor.services.scripts, &request).await;
+    fetch_text(&executor.services.scripts, &request).await;
     let request = with_computed_keys(executor, &request).unwrap_or(request);
-    let proof = if lacks_text { Some(Err(Unproven::NoText)) } else { proof(&executor.services.scripts, &request) };
     let map = executor.services.upstreams.map();
     let planner = Planner { is_cluster_client: client.cluster.is_some(), ..executor.planner(&map) };
     let sight = Sight::of(client);
     let is_visible = |(key, place): &(KeyRef, Place)| sight.has_key(request.arg(key.index as usize), Some(place.db));
     match command::lookup(&request).map(|spec| explanation(executor, planner, Pending { spec, request: request.clone() })) {
-        Ok(Ok(explanation)) if explanation.keys.iter().all(is_visible) => explanation.write(&mut reply, &request, &map, proof),
+        Ok(Ok(explanation)) if explanation.keys.iter().all(is_visible) => explanation.write(&mut reply, &request, &map),
         Ok(Ok(_)) => reply.error(error_reply::acl::NOPERM_KEY),
         Ok(Err(text)) => reply.error(&text),
         Err(error) => errors::lookup(&mut reply, &error, &request),
@@ -62,29 +64,26 @@ pub(crate) async fn explain(executor: &Executor, client: &ClientState, request: 
     out.into()
 }
 
-/// Whether `request` calls a script that this process does not know, and cannot look up.
-async fn lacks_text(scripts: &Scripts, request: &Request) -> bool {
-    let Ok(spec) = command::lookup(request) else { return false };
-    scripts.cache.lacks_text(spec, request) && scripts.cannot_find(request.arg(1)).await
+/// Looks the script of `request` up in the store, if this process does not know it.
+async fn fetch_text(scripts: &Scripts, request: &Request) {
+    if command::lookup(request).is_ok_and(|spec| scripts.cache.lacks_text(spec, request)) {
+        scripts.cannot_find(request.arg(1)).await;
+    }
 }
 
 /// `request` as it would run, if it calls a script that would declare its computed keys.
 fn with_computed_keys(executor: &Executor, request: &Request) -> Option<Request> {
     let spec = command::lookup(request).ok().filter(|spec| spec.handling == Handling::Script)?;
-    let Ok(Route::One(call)) = route::route(&executor.services.upstreams.map(), executor.db, spec, request) else { return None };
-    Some(executor.services.with_computed_keys(&call, executor.restricted_user())?.request)
-}
-
-/// The proof of `request`, or why it has none. `None` unless it calls a script or function.
-fn proof(scripts: &Scripts, request: &Request) -> Option<Result<Reach, Unproven>> {
-    let spec = command::lookup(request).ok().filter(|spec| spec.handling == Handling::Script)?;
-    Some(scripts.proof(spec, request))
+    let map = executor.services.upstreams.map();
+    let Ok(Route::One(call)) = route::route(&map, executor.db, spec, request) else { return None };
+    Some(executor.call_planner(&map, Occasion::Alone).declare(&call)?.request)
 }
 
 fn explanation(executor: &Executor, planner: Planner<'_>, pending: Pending) -> Result<Explanation, String> {
     if matches!(pending.spec.name, "multi" | "exec" | "discard" | "unwatch") {
         return Err(error_reply::EXPLAIN_TRANSACTION.to_owned());
     }
+    let Pending { spec, request } = pending.clone();
     let plan = planner.plan(pending).map_err(|refusal| refusal.text)?;
     let keys = match &plan {
         Plan::OneShard(routed) => Located::One(routed.place, routed.keys.clone()).into_keys(),
@@ -98,10 +97,19 @@ fn explanation(executor: &Executor, planner: Planner<'_>, pending: Pending) -> R
         }
         _ => plan.placed().map(|placed| placed.keys.clone()).unwrap_or_default(),
     };
-    if plan.routed().is_some_and(|routed| routed.is_script() && executor.begins_on_copies(routed)) {
-        return Ok(Explanation { way: Way::Copies, round_trips: None, keys });
+    let mut explanation =
+        Explanation { way: plan.way(), round_trips: round_trips(executor, &plan, participants(&keys)), keys, proof: None };
+    if spec.handling == Handling::Script {
+        let is_spread = plan.way() == Way::Copies;
+        let call = Call { spec, request: &request, db: executor.db, keys: explanation.keys.len(), hidden: 0, is_spread };
+        let (_, call_plan) = executor.call_planner(planner.map, Occasion::Alone).look_up(&call);
+        explanation.proof = Some(call_plan.proof);
+        if call_plan.way == CallWay::OnCopies && !is_spread {
+            explanation.way = Way::Copies;
+            explanation.round_trips = None;
+        }
     }
-    Ok(Explanation { way: plan.way(), round_trips: round_trips(executor, &plan, participants(&keys)), keys })
+    Ok(explanation)
 }
 
 fn round_trips(executor: &Executor, plan: &Plan, participants: usize) -> Option<i64> {
@@ -166,8 +174,8 @@ fn commit(participants: usize) -> i64 {
 }
 
 impl Explanation {
-    fn write(&self, reply: &mut ReplyWriter<'_>, request: &Request, map: &SlotMap, proof: Option<Result<Reach, Unproven>>) {
-        reply.map(if proof.is_some() { 6 } else { 4 });
+    fn write(&self, reply: &mut ReplyWriter<'_>, request: &Request, map: &SlotMap) {
+        reply.map(if self.proof.is_some() { 6 } else { 4 });
         field(reply, "way", self.way.name());
         reply.bulk(b"round-trips");
         integer_or_null(reply, self.round_trips);
@@ -185,7 +193,7 @@ impl Explanation {
             integer_or_null(reply, map.locate(name).map(|(slot, _)| slot.index() as i64));
             field_or_null(reply, "shard", map.shard(place.shard).map(|shard| shard.name.as_bytes()));
         }
-        if let Some(proof) = proof {
+        if let Some(proof) = self.proof {
             write_proof(reply, proof.err());
         }
     }

@@ -179,8 +179,8 @@ impl OwnerView<'_> {
 
     /// The first line of the script with this `digest`, if weft has its text and the user may see it.
     pub(crate) fn first_line(self, digest: &str) -> Option<String> {
-        let text = self.scripts.texts.get(digest.as_bytes()).filter(|_| self.sees_scripts())?;
-        Some(first_line(&text))
+        let script = self.scripts.table.known(digest.as_bytes()).filter(|_| self.sees_scripts())?;
+        Some(first_line(script.source().text()))
     }
 
     fn sees_scripts(self) -> bool {

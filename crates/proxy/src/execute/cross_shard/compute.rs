@@ -9,13 +9,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use weft_copies::notes::Message;
-use weft_copies::{CrossShardCommand, Lacking, Search, share_keys};
+use weft_copies::{CrossShardCommand, Lacking, ScriptOnCopies, Search, share_keys};
 use weft_metrics::Limit;
-use weft_redis::command::script::Analysis;
 use weft_redis::resp::{Proto, error_reply};
 use weft_routing::route;
 use weft_routing::slot_map::ShardId;
-use weft_scripts::Ungrouped;
+use weft_scripts::plan::{CopiesPlan, Occasion};
 use weft_settings::config::MultiKey;
 use weft_txn::hold::Turn;
 use weft_txn::watch::Watch;
@@ -90,32 +89,30 @@ impl Services {
     async fn prepare(&self, command: &mut CrossShardCommand, executor: &Executor) -> Result<bool, ExecError> {
         let cache = &self.scripts.cache;
         let shard = command.keys.first().map(|(_, place)| place.shard);
-        command.source = self.scripts.source(command.spec, &command.request, shard).await?;
-        command.is_monitored = self.monitor.is_any();
-        command.caller = executor.caller.clone().filter(|_| command.is_script());
-        let Some(source) = command.source.clone() else { return Ok(false) };
-        match cache.usages.profile(&command.request) {
-            Some(profile) => *command.profile.borrow_mut() = profile,
+        let Some(mut script) = self.scripts.find(command.spec, &command.request, shard).await? else { return Ok(false) };
+        let profile = cache.usages.profile(&command.request);
+        if profile.is_none() {
             // A read of a module's value goes to its shard only if weft knows the command.
-            None => catalogue::learn_all(&self.engine.shards, cache.analysis(source.text()).questions()).await,
+            catalogue::learn_all(&self.engine.shards, script.questions()).await;
         }
+        if script.is_outdated() {
+            script = cache.table.of(script.source());
+        }
+        let map = self.upstreams.map();
+        let planner = executor.call_planner(&map, Occasion::Alone);
         if command.hidden == 0 {
-            self.scripts.note_proof(command.spec, &command.request);
+            cache.usages.note_proof(&command.request, &planner.plan(Some(&script), &command.call()));
         }
-        let analysis = cache.analysis(source.text());
-        let computed = self.apply_analysis(command, &analysis);
+        let plan = CopiesPlan::new(&script, &command.call(), &planner.circumstances);
+        let mut on_copies = ScriptOnCopies::new(script, plan, executor.caller.clone());
+        on_copies.profile = profile.unwrap_or_default().into();
+        on_copies.is_monitored = self.monitor.is_any();
+        let computed = command.set_script(on_copies, &self.engine.shards);
         self.tracker.remember_given(&computed);
-        let obstacle = if source.is_function() { Some(Ungrouped::UnknownKeys) } else { command.group_obstacle(&analysis) };
+        let obstacle = command.plan().and_then(|plan| plan.ungrouped);
         let Some(obstacle) = obstacle.or_else(|| cache.usages.backoff(&command.request).obstacle()) else { return Ok(true) };
         cache.usages.note_ungrouped(&command.request, obstacle);
         Ok(false)
-    }
-
-    /// Gives `command` the keys that it is sure to use by the `analysis` of its script, and narrows its locks. Returns their names.
-    pub(super) fn apply_analysis(&self, command: &mut CrossShardCommand, analysis: &Analysis) -> Vec<Bytes> {
-        let computed = command.add_computed_keys(analysis, &self.engine.shards, self.undeclared_keys_max());
-        command.narrow_by(analysis);
-        computed
     }
 
     /// Computes `commands` when they have their keys. If `search` says that they may group, other calls that wait for the same keys may go
@@ -222,13 +219,15 @@ impl Services {
         if computed.is_ok() {
             self.count_undeclared_crossings(commands, search);
         }
-        for (index, command) in commands.iter().enumerate().filter(|(_, command)| command.source.is_some()) {
+        for (index, command) in commands.iter().enumerate() {
+            let Some(ScriptOnCopies { script, .. }) = command.script.as_deref() else { continue };
             match computed {
                 Ok((Executed::Replies(replies), _)) if is_loaded_by(&replies[index]) => {
-                    cache.note_run_on_copies(command, &replies[index], self.upstreams.map().affinity());
+                    script.note_run(command.has_left_its_groups(&replies[index], self.upstreams.map().affinity()));
                 }
                 Ok(_) => {}
-                Err(_) => cache.note_failure_on_copies(command),
+                // It may work on the keys themselves, so its next call begins there.
+                Err(_) => script.note_run(false),
             }
             for (_, place) in command.keys.iter().rev().take(command.hidden) {
                 self.upstreams.rerouted.note_target(place.shard);

@@ -1,6 +1,6 @@
 //! Calls of scripts that share one hold and one commit: those of clients that wait for the same key, and those of one pipeline.
 //!
-//! [`weft_txn::hold::HoldGroups`] forms the groups, and [`CrossShardCommand::group_obstacle`] says which calls may join. This module runs a
+//! [`weft_txn::hold::HoldGroups`] forms the groups, and [`CopiesPlan`] says which calls may join. This module runs a
 //! group as one computation, and gives each client its own replies and messages.
 
 use std::collections::BTreeMap;
@@ -8,12 +8,12 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use weft_copies::{CrossShardCommand, Search};
+use weft_copies::{CrossShardCommand, ScriptOnCopies, Search};
 use weft_metrics::Counter;
 use weft_redis::resp::Proto;
 use weft_routing::plan::Plan;
 use weft_routing::route::Place;
-use weft_scripts::Ungrouped;
+use weft_scripts::plan::{CopiesPlan, Occasion, Ungrouped};
 use weft_shards::upstream::reply_room;
 use weft_txn::hold::{GroupFailure, HeldWork, Hold};
 use weft_txn::{ExecError, Executed};
@@ -107,13 +107,13 @@ impl Executor {
         let services = &self.services;
         let mut command = on_copies(plan).filter(CrossShardCommand::is_script)?;
         // Later requests may call a new text by its digest.
-        let analysis = services.scripts.cache.analysis_of_known(command.spec, &command.request)?;
-        command.caller.clone_from(&self.caller);
-        services.apply_analysis(&mut command, &analysis);
-        let may_join =
-            command.group_obstacle(&analysis).is_none() && services.scripts.cache.usages.backoff(&command.request).obstacle().is_none();
+        let script = services.scripts.cache.known_script(command.spec, &command.request)?;
+        let map = services.upstreams.map();
+        let plan = CopiesPlan::new(&script, &command.call(), &self.call_planner(&map, Occasion::Pipeline).circumstances);
+        command.set_script(ScriptOnCopies::new(script, plan, self.caller.clone()), &services.engine.shards);
+        let may_join = command.plan()?.ungrouped.is_none() && services.scripts.cache.usages.backoff(&command.request).obstacle().is_none();
         let conditional = Vec::from_iter(command.conditional_keys().map(Bytes::copy_from_slice));
-        command.add_hidden_keys(&conditional, &services.upstreams.map()).ok()?;
+        command.add_hidden_keys(&conditional, &map).ok()?;
         let are_well = command.places().all(|place| services.engine.shards.is_well(place.shard));
         // As in Redis, blocked clients are served before the next command runs.
         (may_join && are_well && !services.blocking.serves(&command)).then_some(command)
@@ -163,7 +163,8 @@ impl Services {
 
 /// The stretches of `commands` that call one script.
 fn by_script(commands: &[CrossShardCommand]) -> impl Iterator<Item = &[CrossShardCommand]> {
-    commands.chunk_by(|one, next| one.source == next.source)
+    let digest = |command: &CrossShardCommand| command.script.as_ref().map(|call| call.script.digest().clone());
+    commands.chunk_by(move |one, next| digest(one) == digest(next))
 }
 
 fn on_copies(plan: &Plan) -> Option<CrossShardCommand> {

@@ -84,7 +84,7 @@ impl Executor {
         if cache.running.is_long_at(shard, self.begun) {
             return Ok(Vec::new());
         }
-        let needs_check = calls.iter().any(|call| call.script.is_in_runner());
+        let needs_check = calls.iter().any(|call| call.is_in_runner());
         if needs_check && !Box::pin(self.check_runner_calls(calls.iter().copied())).await.is_empty() {
             return Ok(Vec::new());
         }
@@ -98,7 +98,7 @@ impl Executor {
         for (call, entry) in calls.iter().zip(&mut replies) {
             let Some(reply) = entry.take() else { continue };
             if is_by_text(call.routed.spec) {
-                cache.resent.confirm(&call.script.digest, sent);
+                cache.table.confirm(call.script.digest(), sent);
             }
             if let Outcome::Answered(answer) = call.read(self, &[reply], sent) {
                 *entry = Some(answer.reply);
@@ -113,7 +113,7 @@ impl Executor {
         let services = &self.services;
         let running = &services.scripts.cache.running;
         let calls = chain.iter().filter_map(Chained::call);
-        if calls.clone().any(|call| call.script.is_in_runner()) {
+        if calls.clone().any(|call| call.is_in_runner()) {
             let flushed = Box::pin(self.check_runner_calls(calls)).await;
             match chain.iter().position(|link| link.call().is_some_and(|call| call.is_among(&flushed))) {
                 Some(first) if first == 0 || kind == ChainKind::Transaction => return Ok(Vec::new()),
@@ -134,10 +134,10 @@ impl Executor {
             let needed = if kind == ChainKind::Transaction { chain } else { &chain[..1] };
             let mut recalled = Vec::new();
             for call in needed.iter().filter_map(Chained::call) {
-                if !recalled.contains(&&call.script.digest) && !Box::pin(self.recall(call)).await {
+                if !recalled.contains(&call.script.digest()) && !Box::pin(self.recall(call)).await {
                     return Ok(Vec::new());
                 }
-                recalled.push(&call.script.digest);
+                recalled.push(call.script.digest());
             }
             all = Box::pin(chain::advance(&services.engine.waits, &links, ChainTerms { form: Form::Reload, ..terms })).await?;
         }
@@ -149,7 +149,7 @@ impl Executor {
             if form == Form::Bare {
                 Box::pin(self.keep_shared(call)).await;
             } else if form == Form::Digest && is_by_text(call.routed.spec) {
-                services.scripts.cache.resent.confirm(&call.script.digest, sent);
+                services.scripts.cache.table.confirm(call.script.digest(), sent);
             }
         }
         Ok(all)
@@ -159,7 +159,7 @@ impl Executor {
     /// Returns the digests for which an EVALSHA has to fail.
     async fn check_runner_calls<'a>(&self, calls: impl Iterator<Item = &'a ScriptCall> + Clone) -> BTreeSet<Bytes> {
         let scripts = &self.services.scripts;
-        let calls = calls.filter(|call| call.script.is_in_runner());
+        let calls = calls.filter(|call| call.is_in_runner());
         let unshared = scripts.find_unshared(calls.clone().map(|call| (call.routed.spec, &call.routed.request))).await;
         scripts.share_again(unshared).await;
         let flushed = self.find_flushed(calls.clone()).await;
@@ -171,7 +171,7 @@ impl Executor {
     /// a shard that has the sandbox would hide that.
     pub(super) async fn load_own_sandboxes<'a>(&self, calls: impl Iterator<Item = &'a ScriptCall>) {
         for call in calls {
-            if let Some(script) = &call.script.sandbox {
+            if let Some((script, _)) = call.sandboxed.as_ref().filter(|(_, form)| form.is_runner) {
                 self.services.computations.load_own_sandbox(script, call.routed.place.shard).await;
             }
         }
@@ -179,9 +179,9 @@ impl Executor {
 
     /// The digests of the EVALSHAs among `calls` whose scripts a client has flushed through another proxy.
     pub(super) async fn find_flushed<'a>(&self, calls: impl Iterator<Item = &'a ScriptCall>) -> BTreeSet<Bytes> {
-        let distinct = BTreeMap::from_iter(calls.filter(|call| is_by_digest(call.routed.spec)).map(|call| (&call.script.digest, call)));
+        let distinct = BTreeMap::from_iter(calls.filter(|call| is_by_digest(call.routed.spec)).map(|call| (call.script.digest(), call)));
         let asked = distinct.into_iter().map(async |(digest, call)| {
-            let cached = if call.script.is_in_runner() { digest } else { call.script.shard_digest() };
+            let cached = if call.is_in_runner() { digest } else { call.shard_digest() };
             let exists = Request::new(&[&b"SCRIPT"[..], b"EXISTS", cached]);
             let found = self.services.engine.shards.one_shard(call.routed.place.shard, &exists, 0, Proto::Resp2).await;
             let is_flushed = found.is_ok_and(|found| found == "*1\r\n:0\r\n") && !self.recall(call).await;
@@ -200,6 +200,6 @@ impl Executor {
     /// Whether `call` may bring its script to a shard that lacks it. A client may have sent SCRIPT FLUSH through another proxy.
     pub(super) async fn recall(&self, call: &ScriptCall) -> bool {
         let script = &call.script;
-        script.source.is_function() || self.services.scripts.may_reload(call.routed.spec, &script.digest, script.source.text()).await
+        script.source().is_function() || self.services.scripts.may_reload(call.routed.spec, script).await
     }
 }

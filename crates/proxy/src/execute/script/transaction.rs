@@ -14,17 +14,17 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use weft_metrics::Counter;
-use weft_redis::command::{CommandSpec, Handling};
+use weft_redis::command::CommandSpec;
 use weft_redis::resp::Request;
 use weft_routing::plan::Way;
 use weft_routing::route::{self, Reach, Routed};
+use weft_scripts::plan::{CallWay, Occasion};
 use weft_txn::chain::{ChainKind, Form, Link};
 use weft_txn::{ExecError, Executed, part};
 
-use super::call::{Answer, Outcome, Run, Script, ScriptCall};
+use super::call::{Answer, Outcome, ScriptCall};
 use super::chain::Chained;
-use super::{as_unknown, is_found, may_work_in_place};
-use crate::clients::pause;
+use super::{as_unknown, may_work_in_place};
 use crate::execute::{Exec, Executor};
 use crate::scripts::{is_by_text, is_loaded_by};
 
@@ -63,17 +63,19 @@ impl Executor {
     pub(crate) async fn exec_with_scripts(&self, exec: &mut Exec<'_>) -> Result<Executed, ExecError> {
         let services = &self.services;
         let mut commands = Vec::new();
-        let mut members = Vec::new();
         for command in exec.work.plans.iter().flat_map(|plan| plan.commands()) {
             // Where shards evict, only a run on copies can show that a script's writes are harmless.
             let may_declare = command.is_script() && !services.engine.shards.abilities().evicts;
             let declared = if may_declare { self.declare_computed_keys(command) } else { None };
-            let command = declared.unwrap_or_else(|| command.clone());
-            members.push(self.member(&command).await?);
-            commands.push(command);
+            commands.push(declared.unwrap_or_else(|| command.clone()));
         }
-        let may_start_again = self.is_lone_call(&members, exec);
-        if !may_start_again && self.needs_copies(&members, exec.work.way) {
+        let occasion = self.occasion(&commands, exec);
+        let may_start_again = occasion == Occasion::WholeTransaction;
+        let mut members = Vec::new();
+        for command in &commands {
+            members.push(self.member(command, occasion).await?);
+        }
+        if members.iter().filter_map(Member::call).any(|call| call.plan.way == CallWay::OnCopies) {
             let is_watching = exec.watch.is_some();
             let may_tear = may_tear(&members, exec);
             match Box::pin(self.exec_on_copies(exec, true)).await {
@@ -93,37 +95,29 @@ impl Executor {
         }
     }
 
-    async fn member(&self, command: &Routed) -> Result<Member, ExecError> {
+    async fn member(&self, command: &Routed, occasion: Occasion) -> Result<Member, ExecError> {
         if !command.is_script() {
             return Ok(Member::Plain(command.clone()));
         }
-        let script = match Script::known(self, command) {
-            Some(script) => Some(script),
-            None => Script::find(self, command).await?,
-        };
-        Ok(match script {
-            Some(script) => Member::Script(Box::new(ScriptCall::of(self, script, command.clone(), Run::in_transaction())?)),
-            None => Member::Plain(self.without_text(command)),
-        })
-    }
-
-    /// Whether `exec` is nothing but the call of a script among `members`, whose groups may have all that it needs.
-    fn is_lone_call(&self, members: &[Member], exec: &Exec<'_>) -> bool {
-        let [Member::Script(call)] = members else { return false };
-        let map = self.services.upstreams.map();
-        let is_grouped = !call.routed.keys.is_empty() && call.routed.key_names().all(|key| map.affinity().group(key).is_some());
-        is_grouped && exec.work.plans.len() == 1 && exec.is_unconditional() && !self.services.config.transactions.wait.is_required()
-    }
-
-    /// Whether a transaction of `members`, which was planned in this `way`, begins on copies.
-    fn needs_copies(&self, members: &[Member], way: Way) -> bool {
-        let calls = || members.iter().filter_map(Member::call);
-        if self.services.upstreams.map().is_one_server() || calls().all(|call| call.script.sandbox.is_none()) {
-            return false;
+        if let Some(run) = self.first_run(command, occasion).await? {
+            let plan = run.plan(self);
+            if plan.way != CallWay::WithoutText {
+                return Ok(Member::Script(Box::new(ScriptCall::of(self, run, plan)?)));
+            }
         }
-        // A sandbox in a record would hide from prepare and commit which rights its script needs.
-        let needs_records = way != Way::OneShard || route::are_several(members.iter().map(|member| &member.routed().place));
-        needs_records || calls().any(ScriptCall::may_stray)
+        Ok(Member::Plain(self.without_text(command)))
+    }
+
+    /// What the calls among the `commands` of `exec` are a part of.
+    fn occasion(&self, commands: &[Routed], exec: &Exec<'_>) -> Occasion {
+        let map = self.services.upstreams.map();
+        let is_grouped = |call: &Routed| !call.keys.is_empty() && call.key_names().all(|key| map.affinity().group(key).is_some());
+        let is_lone_call = exec.work.plans.len() == 1 && matches!(commands, [call] if is_grouped(call));
+        if is_lone_call && exec.is_unconditional() && !self.services.config.transactions.wait.is_required() {
+            return Occasion::WholeTransaction;
+        }
+        let needs_records = exec.work.way != Way::OneShard || route::are_several(commands.iter().map(|command| &command.place));
+        Occasion::Transaction { needs_records }
     }
 
     /// Makes the new scripts among `members` known, although weft has refused their transaction. One server would have run it, so clients
@@ -131,7 +125,7 @@ impl Executor {
     async fn share_new_texts(&self, members: &[Member]) {
         let mut shared = BTreeSet::new();
         for call in members.iter().filter_map(Member::call) {
-            if call.script.is_new && shared.insert(&call.script.digest) && self.introduce(call).await.is_ok() {
+            if call.is_new && shared.insert(call.script.digest()) && self.introduce(call).await.is_ok() {
                 self.services.scripts.share(call.routed.spec, &call.routed.request).await;
             }
         }
@@ -184,17 +178,16 @@ impl Executor {
         let writes = |member: &Member| member.call().map_or_else(|| member.routed().writes(), |call| call.link.writes());
         let needs_probes = members.len() > 1 && members.iter().any(writes);
         // A script that may write any key may also flush the database, and the baton with it.
-        let keeps_baton =
-            |call: &ScriptCall| !pause::says_no_writes(call.script.source.text()) && call.link.commands()[0].reach != Reach::All;
+        let keeps_baton = |call: &ScriptCall| !call.script.is_read_only() && call.plan.reach != Reach::All;
         let can_link = |member: &Member| match member {
             Member::Plain(command) => !command.is_script() && (!command.writes() || part::reply_survives_lua(command, self.proto)),
-            Member::Script(call) => !call.script.is_new && (!needs_probes || keeps_baton(call)),
+            Member::Script(call) => !call.is_new && (!needs_probes || keeps_baton(call)),
         };
         let place = members[0].routed().place;
         let is_there = |command: &Routed| command.place == place && !command.keys.is_empty();
         members.iter().all(|member| is_there(member.routed()) && can_link(member))
             && !self.services.config.transactions.wait.is_required()
-            && (!needs_probes || calls().any(|call| call.script.shard_text().len() > SHORT_TEXT_BYTES))
+            && (!needs_probes || calls().any(|call| call.shard_text().len() > SHORT_TEXT_BYTES))
     }
 
     /// Lets each EVALSHA answer NOSCRIPT whose script a client has flushed through another proxy.
@@ -224,9 +217,8 @@ impl Executor {
             let own = replies.split_off(..count).ok_or(ExecError::OutcomeUnknown)?;
             let Routed { spec, request, .. } = member.routed();
             let Some(call) = member.call() else {
-                if spec.handling == Handling::Script && is_found(&own[0]) {
-                    services.scripts.cache.usages.note(request, 1, 1, begun.elapsed());
-                    services.scripts.note_proof(spec, request);
+                if member.routed().is_script() {
+                    self.note_call_without_text(member.routed(), &own[0], begun);
                 }
                 read.push(own[0].clone());
                 continue;
@@ -238,7 +230,7 @@ impl Executor {
                 }
                 Outcome::Strayed(strayed) => strayed.give_up(services),
             };
-            if call.script.is_new && is_loaded_by(&answer.reply) {
+            if call.is_new && is_loaded_by(&answer.reply) {
                 services.scripts.share(spec, request).await;
             }
             messages.extend(answer.messages.into_iter().map(|message| (read.len(), message)));
@@ -252,7 +244,7 @@ impl Executor {
 /// Whether the sandbox could refuse a script of `exec` where its keys are, while other commands take effect.
 fn may_tear(members: &[Member], exec: &Exec<'_>) -> bool {
     let plans = exec.work.plans;
-    let may_stray = members.iter().filter_map(Member::call).any(ScriptCall::may_stray);
+    let may_stray = members.iter().filter_map(Member::call).any(|call| call.plan.may_stray());
     may_stray && plans.len() > 1 && !plans.iter().all(|plan| plan.only_reads())
 }
 
@@ -269,8 +261,8 @@ fn with_texts(members: &[Member]) -> Vec<Routed> {
         match member {
             Member::Plain(command) => commands.push(command.clone()),
             Member::Script(call) => {
-                let is_first = sent.insert((call.routed.place, call.script.shard_digest()));
-                let needs_text = is_first || is_by_text(call.routed.spec) && !call.script.is_in_runner() || sent.len() > CACHED_TEXTS_MAX;
+                let is_first = sent.insert((call.routed.place, call.shard_digest()));
+                let needs_text = is_first || is_by_text(call.routed.spec) && !call.is_in_runner() || sent.len() > CACHED_TEXTS_MAX;
                 commands.extend(if needs_text { call.by_text() } else { call.by_digest() });
             }
         }

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use weft_metrics::Counter;
-use weft_redis::acl::User;
 use weft_redis::command;
 use weft_routing::order::lane::Destination;
 use weft_routing::order::route::Obstacle;
 use weft_routing::plan::{Pending, Plan};
 use weft_routing::route::{Place, Routed};
 use weft_routing::slot_map::SlotMap;
+use weft_scripts::plan::{Call, Occasion};
 use weft_settings::ways::Optimization;
 use weft_shards::topology::OutputLimit;
 use weft_shards::upstream::{ShardSet, WriteBatcher, overflow};
@@ -21,8 +21,8 @@ use weft_txn::path::{Batcher, Duty, InFlight, Path};
 
 use super::script::ScriptInFlight;
 use super::{Declined, Sender};
+use crate::execute::script::planning::CallPlanner;
 use crate::queue::Queue;
-use crate::scripts::ProvenCall;
 use crate::session::schedule::REQUEST_BYTES_MAX;
 use crate::window::{RequestClass, Sent, Shape};
 
@@ -41,8 +41,8 @@ impl Sender<'_> {
         }
     }
 
-    /// Sends the call for `script`, which may declare further, computed keys. After an error, `script` is unchanged.
-    fn send_call(&mut self, script: &mut Routed, map: &SlotMap) -> Result<Box<ScriptInFlight>, Obstacle> {
+    /// Sends `call`, which may declare further, computed keys. After an error, `call` is unchanged.
+    fn send_call(&mut self, call: &mut Routed, map: &SlotMap) -> Result<Box<ScriptInFlight>, Obstacle> {
         if !Optimization::DirectCalls.is_allowed() {
             return Err(Obstacle::NeedsSteps);
         }
@@ -51,15 +51,20 @@ impl Sender<'_> {
         if !client.state.is_unrestricted {
             restricted = Some(&*client.state.account().ok_or(Obstacle::NeedsSteps)?.user);
         }
+        let services = &client.context.services;
+        let known = services.scripts.cache.known_script(call.spec, &call.request);
+        let script = known.filter(|script| script.has_run_guarded()).ok_or(Obstacle::NeedsSteps)?;
+        let planner = CallPlanner::new(services, map, restricted, Occasion::Pipeline);
+        let mut plan = planner.plan(Some(&script), &Call::from(&*call));
         let mut with_computed_keys;
-        let mut routed = script;
-        let mut proven = self.proven_call(routed, map, restricted);
-        if proven.is_none() {
-            with_computed_keys = client.context.services.with_computed_keys(routed, restricted).ok_or(Obstacle::NeedsSteps)?;
+        let mut routed = call;
+        if !plan.is_plain_write() {
+            (with_computed_keys, plan) = planner.declare_by(&script, &plan, routed).ok_or(Obstacle::NeedsSteps)?;
             routed = &mut with_computed_keys;
-            proven = self.proven_call(routed, map, restricted);
         }
-        let proven = proven.ok_or(Obstacle::NeedsSteps)?;
+        if !plan.is_plain_write() || routed.keys.is_empty() || !self.may_share_conn(routed) {
+            return Err(Obstacle::NeedsSteps);
+        }
         let node = client.context.upstreams.primary(routed.place.shard).ok_or(Obstacle::NeedsSteps)?;
         let pipeline = self.pipeline();
         let mut permit = None;
@@ -68,32 +73,29 @@ impl Sender<'_> {
         }
         self.direct.enter(client, pipeline, Destination::Own, once(&*routed))?;
 
-        routed.reach = proven.reach;
-        let reads_clock = proven.script.analysis().may_read_clock(&routed.request);
-        let call = SingleCall::new(Arc::clone(proven.script.guarded()), reads_clock);
-        let in_flight = Box::new(ScriptInFlight::new(&client.context.services, routed, proven, call.clone(), permit));
+        routed.reach = plan.reach;
+        let call = SingleCall::new(Arc::clone(script.guarded()), plan.reads_clock);
+        let in_flight = Box::new(ScriptInFlight::new(&client.context.services, routed, (script, &plan), call.clone(), permit));
         let conn = call.send(&node, client.proto(), self.sink(), client.window.next_ticket(), map.affinity(), routed);
         self.direct.note_sent(client, &conn);
         self.note_write(routed.place);
         Ok(in_flight)
     }
 
-    /// The script of `routed`, if it can share a connection and needs no sandbox.
-    fn proven_call(&self, routed: &Routed, map: &SlotMap, restricted: Option<&User>) -> Option<ProvenCall> {
+    /// Whether the call `routed` can go on a shared connection now.
+    fn may_share_conn(&self, routed: &Routed) -> bool {
         let context = &self.client.context;
         let cache = &context.services.scripts.cache;
         let shard = routed.place.shard;
         // Behind another client's long script on the shared connection, the call could not get the server's `BUSY`.
         let is_behind_own = self.client.window.has_scripts() && self.client.pace().has_permits();
-        let may_share_conn = routed.request.bytes().len() <= REQUEST_BYTES_MAX
+        routed.request.bytes().len() <= REQUEST_BYTES_MAX
             && overflow::limit() != OutputLimit::Tight
             && context.engine.shards.is_well(shard)
-            && (is_behind_own || !cache.running.is_long_at(shard, Instant::now()));
-        // The call may go in a MULTI, and only the other routes ask whether its shard allows that.
-        if !may_share_conn || context.engine.shards.abilities().lacks_essential_right {
-            return None;
-        }
-        cache.proven_call(routed, map.affinity(), restricted).filter(|_| context.blocking.lets_pass(routed))
+            && (is_behind_own || !cache.running.is_long_at(shard, Instant::now()))
+            // The call may go in a MULTI, and only the other routes ask whether its shard allows that.
+            && !context.engine.shards.abilities().lacks_essential_right
+            && context.blocking.lets_pass(routed)
     }
 
     /// Sends the client's queue as one write.

@@ -1,25 +1,26 @@
 //! Hot path: a proven script in flight, and what weft records when it has run.
 
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Instant;
 
-use bytes::Bytes;
 use weft_metrics::Counter;
 use weft_routing::route::{Place, Routed};
+use weft_scripts::Script;
+use weft_scripts::plan::CallPlan;
 use weft_txn::chain::SingleCall;
 use weft_txn::path::Verdict;
 
 use crate::execute::Services;
+use crate::scripts::is_by_text;
 use crate::scripts::running::Guard;
-use crate::scripts::{ProvenCall, is_by_text};
 use crate::session::pace::Permit;
 use crate::window::ScriptReader;
 
 pub(super) struct ScriptInFlight {
     services: Rc<Services>,
     call: SingleCall,
-    /// The digest of the client's text.
-    digest: Bytes,
+    script: Arc<Script>,
     is_by_text: bool,
     has_undeclared_keys: bool,
     pub(super) place: Place,
@@ -30,18 +31,24 @@ pub(super) struct ScriptInFlight {
 }
 
 impl ScriptInFlight {
-    pub(super) fn new(services: &Rc<Services>, routed: &Routed, proven: ProvenCall, call: SingleCall, permit: Option<Permit>) -> Self {
+    pub(super) fn new(
+        services: &Rc<Services>,
+        routed: &Routed,
+        (script, plan): (Arc<Script>, &CallPlan),
+        call: SingleCall,
+        permit: Option<Permit>,
+    ) -> Self {
         let cache = &services.scripts.cache;
         let is_by_text = is_by_text(routed.spec);
         if is_by_text {
-            cache.resent.note(proven.digest.clone());
+            cache.table.note_resent(script.digest());
         }
         Self {
             services: Rc::clone(services),
             call,
-            digest: proven.digest,
+            script,
             is_by_text,
-            has_undeclared_keys: !proven.script.analysis().uses_only_keys(),
+            has_undeclared_keys: plan.builds_names,
             place: routed.place,
             sent: Instant::now(),
             permit,
@@ -60,10 +67,10 @@ impl ScriptReader for ScriptInFlight {
             return verdict;
         }
         let elapsed = now - self.sent;
-        cache.usages.note_named(&self.digest, 1, 1, elapsed);
+        cache.usages.note_named(self.script.digest(), 1, 1, elapsed);
         // An error may be a refusal, which does not show that the shard has the script.
         if self.is_by_text && matches!(verdict, Verdict::Done(_)) {
-            cache.resent.confirm(&self.digest, self.sent);
+            cache.table.confirm(self.script.digest(), self.sent);
         }
         if let Some(permit) = &self.permit {
             permit.note(frame.len(), elapsed, self.services.config.upstream.reply_timeout);

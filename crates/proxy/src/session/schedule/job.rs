@@ -12,6 +12,7 @@ use weft_routing::order::profile::{Profile, UnitKind};
 use weft_routing::order::retry::Retry;
 use weft_routing::plan::{Plan, Way};
 use weft_routing::route::{self, Place, Routed};
+use weft_scripts::plan::Occasion;
 use weft_shards::upstream::Upstreams;
 use weft_txn::chain::Link;
 use weft_txn::{Condition, ExecError};
@@ -244,14 +245,14 @@ impl Writer for &[Rc<Job>] {
 /// The call of `script` in a chain. If it has no proof without its computed keys, it gets to declare them.
 fn call_of(executor: &Executor, script: &mut Routed) -> Option<ScriptCall> {
     let call = ScriptCall::new(executor, script);
-    if call.as_ref().is_some_and(|call| call.is_confined) {
+    if call.as_ref().is_some_and(|call| call.plan.is_confined) {
         return call;
     }
     // The tracker learns of a job only after this, and would miss the groups of these keys.
     if executor.is_tracked {
         return call;
     }
-    let Some(declared) = executor.services.with_computed_keys(script, executor.restricted_user()) else { return call };
+    let Some(declared) = executor.call_planner(&executor.services.upstreams.map(), Occasion::Pipeline).declare(script) else { return call };
     *script = declared;
     ScriptCall::new(executor, script)
 }

@@ -6,17 +6,17 @@ use foldhash::fast::FixedState;
 use smallvec::SmallVec;
 use weft_copies::CrossShardCommand;
 use weft_redis::command::Handling;
-use weft_redis::command::script::KeyName;
 use weft_redis::resp::is_error;
 use weft_routing::order::profile::{Profile, UnitKind};
 use weft_routing::plan::{Plan, Way};
 use weft_routing::route::Routed;
 use weft_routing::slot_map::SlotMap;
-use weft_scripts::computed;
+use weft_scripts::plan::{CallPlan, CallWay, Occasion};
 use weft_txn::{Condition, chain, part};
 
-use crate::execute::script::call::{ScriptCall, may_publish};
-use crate::execute::{Executor, Services};
+use crate::execute::Executor;
+use crate::execute::script::call::ScriptCall;
+use crate::execute::script::planning::call_of;
 use crate::scripts::is_function;
 
 /// A request that is to become a job.
@@ -48,9 +48,11 @@ impl Planned<'_> {
         if let Some(command) = &on_copies {
             keys.extend(command.hidden_key_names().map(|name| key_id(&map, name)));
         }
-        let is_confined = self.call.is_none_or(|call| call.is_confined);
-        if !is_confined || matches!(unit_kind, UnitKind::Copies | UnitKind::Solo) {
-            keys.extend(computed_keys(&executor.services, self.plans).map(|name| key_id(&map, &name.text)));
+        let unchained = if matches!(unit_kind, UnitKind::Copies | UnitKind::Solo) { call_plans(executor, self.plans)? } else { Vec::new() };
+        let mut publishes = false;
+        for plan in self.call.map(|call| &call.plan).into_iter().chain(&unchained) {
+            keys.extend(plan.computed_keys.iter().map(|name| key_id(&map, &name.text)));
+            publishes |= plan.publishes;
         }
         let mut checked = Vec::new();
         for condition in self.conditions {
@@ -62,11 +64,6 @@ impl Planned<'_> {
         let writes = match self.call {
             Some(call) => call.link.writes(),
             None => self.plans.iter().any(Plan::writes),
-        };
-        let publishes = match self.call {
-            Some(call) => call.publishes,
-            None if matches!(unit_kind, UnitKind::Copies | UnitKind::Solo) => scripts_publish(&executor.services, self.plans)?,
-            None => false,
         };
         let is_plain = !self.is_exec && matches!(self.plans, [Plan::OneShard(command)] if !command.is_script());
         let may_run_on_copies = on_copies.is_some() || self.call.is_some_and(|call| call.may_join_group(&executor.services));
@@ -82,7 +79,7 @@ impl Planned<'_> {
             reads_clock: self.call.is_some_and(|call| call.link.reads_clock()),
             script_on_copies,
             publishes,
-            is_confined,
+            is_confined: self.call.is_none_or(|call| call.plan.is_confined),
         })
     }
 
@@ -91,13 +88,10 @@ impl Planned<'_> {
         if self.is_exec || self.call.is_some() {
             return None;
         }
-        let plan = &self.plans[0];
-        let is_on_copies = match plan {
-            Plan::Copies(_) => true,
-            Plan::OneShard(call) => call.is_script() && executor.begins_on_copies(call),
-            _ => false,
-        };
-        if is_on_copies { executor.groupable_call(plan) } else { None }
+        let call = call_of(&self.plans[0])?;
+        let script = executor.services.scripts.cache.known_script(call.spec, call.request)?;
+        let plan = executor.call_planner(&executor.services.upstreams.map(), Occasion::Pipeline).plan(Some(&script), &call);
+        if plan.way == CallWay::OnCopies { executor.groupable_call(&self.plans[0]) } else { None }
     }
 
     fn unit_kind(&self, executor: &Executor) -> Option<UnitKind> {
@@ -113,7 +107,7 @@ impl Planned<'_> {
         // As in Redis, blocked clients are served before the next command runs.
         if commands().any(|command| services.blocking.serves(command)) {
             // Scripts in one chain could take what an earlier one has added. One with computed keys therefore runs exclusively.
-            return self.call.filter(|call| !call.declares_computed_keys).map(|_| UnitKind::Waking(place));
+            return self.call.filter(|call| !call.plan.declares_computed_keys()).map(|_| UnitKind::Waking(place));
         }
         match self.way {
             Way::OneShard if self.call.is_some() => Some(UnitKind::Chained(place)),
@@ -173,28 +167,20 @@ fn needs_own_steps(plan: &Plan) -> bool {
     }
 }
 
-/// The keys that the scripts among `plans` may use without declaring them, as far as their texts tell.
-fn computed_keys(services: &Services, plans: &[Plan]) -> impl Iterator<Item = KeyName> {
-    let of_call = |(spec, request)| {
-        let analysis = services.scripts.cache.analysis_of_call(spec, request)?;
-        Some(computed::names(&analysis, request, services.undeclared_keys_max()))
-    };
-    plans.iter().filter_map(Plan::request).filter(|(spec, _)| spec.handling == Handling::Script).filter_map(of_call).flatten()
-}
-
-/// Whether a script among `plans` may publish. `None` if a text is new: later requests may call it by its digest.
-fn scripts_publish(services: &Services, plans: &[Plan]) -> Option<bool> {
-    let mut publishes = false;
-    for (spec, request) in plans.iter().filter_map(Plan::request) {
-        if is_function(spec) {
-            // Only its shard knows its present text.
-            publishes = true;
-        } else if spec.handling == Handling::Script {
-            let (_, text) = services.scripts.cache.known_text(spec, request)?;
-            publishes |= may_publish(&text, request);
+/// The plans of the scripts and functions among `plans`. `None` if a text is new: later requests may call it by its digest.
+fn call_plans(executor: &Executor, plans: &[Plan]) -> Option<Vec<CallPlan>> {
+    let map = executor.services.upstreams.map();
+    let planner = executor.call_planner(&map, Occasion::Pipeline);
+    let mut call_plans = Vec::new();
+    for call in plans.iter().filter_map(call_of) {
+        // Only its shard knows the present text of a function.
+        let script = executor.services.scripts.cache.known_script(call.spec, call.request);
+        if script.is_none() && !is_function(call.spec) {
+            return None;
         }
+        call_plans.push(planner.plan(script.as_deref(), &call));
     }
-    Some(publishes)
+    Some(call_plans)
 }
 
 /// The number by which a [`Profile`] knows the key `name`. Keys with the same one only keep their order unnecessarily.

@@ -10,7 +10,7 @@ local random, replication, scope = require('random'), require('replication'), re
 local names_globals, passes_redis, names_random, described = ...
 local type, arguments, count = type, ARGV, #KEYS
 local granted = acl.take()
-local hidden, token, position, db, letters, limit, draws, tag = string.match(arguments[1], '^(%d+) (%x+) (%d+) (%d+) (%a*) (%d+) (%S*) (.*)$')
+local hidden, token, position, db, options, limit, draws, tag = string.match(arguments[1], '^(%d+) (%x+) (%d+) (%d+) (%a*) (%d+) (%S*) (.*)$')
 
 -- What the modules share during one run of the script.
 local run = {
@@ -21,9 +21,8 @@ local run = {
   -- Tells this call from the others of its group or transaction, which have the same token.
   position = position,
   db = db == '0' and 0 or tonumber(db),
-  -- Whether the script may write (`w`) and publish (`p`), and whether a client monitors it (`m`). Whether weft reads what it was denied
-  -- (`l`), can run it again (`a`), expects to (`r`), or has proven that it keeps to its keys (`k`).
-  letters = letters,
+  -- A letter for each option (`scripts/sandbox/options.rs`).
+  options = options,
   -- A limit on undeclared keys, which the scope defines.
   limit = limit,
   -- What earlier runs have drawn (`lib/chance.lua`).

@@ -177,7 +177,7 @@ function acl.open(run, all_rules, rule_of)
       end
     end
     if is_allowed then return looks == 'GET' and constant.denied_get or constant.denied_by end
-    if find(run.letters, 'l', 1, true) and not is_asked then
+    if find(run.options, constant.notes_denials, 1, true) and not is_asked then
       -- weft reads the notes in the database in which the script has begun.
       if run.selected then redis.pcall('sELECT', db) end
       redis.pcall('rPUSH', run.notes, 'acl', reason, object)

@@ -17,7 +17,7 @@ function copies.policy(run, state)
 
   -- A note is a write, after which no server kills the script. So its draws are noted only when it may have to run again.
   function policy.drew()
-    local fresh = run.chance and (state.budget or find(run.letters, 'o', 1, true)) and run.chance.take() or ''
+    local fresh = run.chance and (state.budget or find(run.options, constant.may_be_repeated, 1, true)) and run.chance.take() or ''
     if fresh ~= '' then add_note(run, 'draws', fresh, '') end
   end
 
@@ -39,7 +39,7 @@ function copies.policy(run, state)
     end
     return { err = run.refused }
   end
-  if find(run.letters, 'd', 1, true) then doubt() end
+  if find(run.options, constant.is_metered, 1, true) then doubt() end
 
   local known_as, admit = search.open(run, state, doubt, stop)
   policy.known_as = known_as

@@ -96,7 +96,8 @@ function general.open(run, policy)
     notes.add(run, 'call', run.db, '*' .. n .. '\r\n' .. table.concat(words))
   end
 
-  local may_write, is_monitored = find(run.letters, 'w', 1, true), find(run.letters, 'm', 1, true)
+  local may_write = find(run.options, constant.may_write, 1, true)
+  local is_monitored = find(run.options, constant.is_monitored, 1, true)
 
   -- Returns an answer if the command in `args` must not go to the server. Otherwise it returns the number of words now, whether the reply
   -- may name keys, a function that needs the reply, and whether the command writes.
@@ -127,7 +128,7 @@ function general.open(run, policy)
     if rule == 'M' then
       -- The server refuses any other number of words.
       if n ~= 3 then return nil, n end
-      if not find(run.letters, 'p', 1, true) then return refuse(format(constant.command, name), nil, true) end
+      if not find(run.options, constant.may_publish, 1, true) then return refuse(format(constant.command, name), nil, true) end
       return publish(name, args)
     end
     if rule == 'V' then

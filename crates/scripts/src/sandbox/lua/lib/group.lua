@@ -1,4 +1,4 @@
--- Bounds the time and the memory that the calls of a group take together (`scripts/group.rs`). They run in one MULTI, and share their
+-- Bounds the time and the memory that the calls of a group take together (`copies/group.rs`). They run in one MULTI, and share their
 -- budget through a key that weft deletes at its end. A call is not interrupted here, so a group may exceed the budget by one call.
 local shard = require('shard')
 local group = {}

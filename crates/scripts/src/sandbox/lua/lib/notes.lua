@@ -1,4 +1,4 @@
--- The list that weft reads after the script has run (`scripts/sandbox/notes.rs`).
+-- The list that weft reads after the script has run (`copies/notes.rs`).
 local notes = {}
 
 -- Adds a note of three words. A server whose memory is full refuses that only before a script's first write, so a DEL comes first.

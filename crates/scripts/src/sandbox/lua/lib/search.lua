@@ -50,7 +50,7 @@ end
 function search.open(run, state, doubt, stop)
   local NOTHING, DELETION, EXPIRY, VALUE, POSITIONS = 0, 1, 2, 3, 64
   local copy_of, marks, add_note, is_internal = state.copy_of, state.marks, notes.add, argument.is_internal
-  local ignores_content, is_profiling = constant.ignoring_content, string.find(run.letters, 'u', 1, true)
+  local ignores_content, is_profiling = constant.ignoring_content, string.find(run.options, constant.notes_use, 1, true)
   local stand_ins_max, reads_kept, reads_max = string.match(state.terms, '(%d+) (%d+) (%d+)$')
   stand_ins_max, reads_kept, reads_max = tonumber(stand_ins_max), tonumber(reads_kept), tonumber(reads_max)
   local remember, make_stand_in

@@ -1,5 +1,6 @@
 -- The ways of `undo_ways.lua` for streams. For each stream, `taken` has the entries that it may have lost, and `redelivered`
 -- the steps that need those entries back.
+local constant = require('constant')
 local argument, shard = require('argument'), require('shard')
 local undo_streams = {}
 
@@ -20,7 +21,7 @@ function undo_streams.ways(run, log, call)
       if (facts.length or 0) <= 1000 or facts['first-entry'][1] == '0-1' or (facts['pids-tracked'] or 0) > 0 then return false end
       if not may('xADD', name, '*', '', '') or not may('xRANGE', name, '-', '+') then return false end
       local lost, later = {}, {}
-      run.must_leave, taken[name], redelivered[name] = run.must_leave or find(run.letters, 'r', 1, true), lost, later
+      run.must_leave, taken[name], redelivered[name] = run.must_leave or find(run.options, constant.expects_copies, 1, true), lost, later
       step('entries', name, lost, facts, later)
     end
     for _, entry in ipairs(entries) do taken[name][entry[1]] = entry end

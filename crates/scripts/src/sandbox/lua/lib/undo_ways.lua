@@ -1,4 +1,5 @@
 -- Notes the part of a large value that `command/touch.rs` names, where `undo.lua` has no shorter way.
+local constant = require('constant')
 local shard, undo_consumers, undo_elements = require('shard'), require('undo_consumers'), require('undo_elements')
 local undo_keys, undo_lists, undo_restore = require('undo_keys'), require('undo_lists'), require('undo_restore')
 local undo_streams = require('undo_streams')
@@ -57,7 +58,7 @@ function undo_ways.open(run, log)
 
   -- Deals with what the `dump` of a stream or of a module's value cannot restore. Returns whether it is a time series.
   local function review(name, encoding, dump)
-    if encoding == 'stream' and (redis.REDIS_VERSION_NUM or 0) >= 0x080000 and find(run.letters, 'a', 1, true) then
+    if encoding == 'stream' and (redis.REDIS_VERSION_NUM or 0) >= 0x080000 and find(run.options, constant.may_start_again, 1, true) then
       -- Redis 8 refuses its own DUMP of some trimmed streams. With an expiry in the past, this trial stores nothing.
       local trial = run.base .. 'n:' .. run.token .. '-'
       run.must_leave = run.must_leave or find(redis.pcall('rESTORE', trial, 1, dump, 'ABSTTL').err or '', 'Bad data', 1, true)

@@ -3,10 +3,8 @@
 -- three for `lib/search.lua`; the lists; and the client's arguments. The lists come as their number, then for each its name, its length and
 -- its elements. A key that weft has not fetched counts as absent, and a view that is not among the lists counts as empty. The script notes
 -- both, and weft fetches them for the next round. It may find `limit` undeclared keys.
--- Further letters in weft's argument say that the data may be made up from the start (`d`), that another command may make this one run
--- again (`o`), that weft wants to hear what it needs of its declared keys (`u`), that it may use stand-ins (`s`), that it has more room
--- for notes of its writes (`e`), and that it is in a group, which has a common budget (`q`).
 -- luacheck: globals KEYS
+local constant = require('constant')
 local calls, copies, general = require('calls'), require('copies'), require('general')
 local group, notes = require('group'), require('notes')
 local scope = {}
@@ -58,8 +56,8 @@ function scope.open(run, described)
     checks = general.open(run, copies.policy(run, state))
     return checks
   end
-  if run.granted or string.find(run.letters, '[dums]') then checker() end
-  local may_write = string.find(run.letters, 'w', 1, true)
+  if run.granted or string.find(run.options, constant.needs_checks) then checker() end
+  local may_write = string.find(run.options, constant.may_write, 1, true)
 
   -- Carries out a command of one whole copy that the script's text names, unless `general.lua` has been needed before. `described` has what
   -- `command::lua_description` says.
@@ -94,7 +92,7 @@ function scope.open(run, described)
   end
 
   local function finish(script)
-    if string.find(run.letters, 'q', 1, true) then
+    if string.find(run.options, constant.is_in_group, 1, true) then
       if not group.has_room(run) then return notes.add(run, 'skip', '', '') end
     end
     local reply = script()

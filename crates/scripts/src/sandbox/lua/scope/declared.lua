@@ -81,7 +81,7 @@ function scope.open(run, described)
   local stem = limit > 0 and sub(keys[1], 1, limit)
   local declared = {}
   for index = 1, stem and 0 or count do declared[keys[index]] = true end
-  local is_proven = find(run.letters, 'k', 1, true)
+  local is_proven = find(run.options, constant.is_proven, 1, true)
   local note_write, open_ways, checks
 
   local function open_undo_log()

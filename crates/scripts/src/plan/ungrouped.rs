@@ -20,7 +20,7 @@ pub enum Ungrouped {
     Large,
     /// It may call a command whose time the meter cannot bound.
     CostlyCommand,
-    /// Many of its calls in a recent group took too long.
+    /// Some of its calls in recent groups took too long.
     Slow,
     /// Its calls in recent groups took too much time or memory together.
     Heavy,
@@ -30,7 +30,7 @@ pub enum Ungrouped {
 
 impl Ungrouped {
     /// Why no call like `request` with so many keys can join a group, whatever its script. `None` if it may.
-    pub fn of_request(request: &Request, key_count: usize) -> Option<Self> {
+    pub(super) fn of_request(request: &Request, key_count: usize) -> Option<Self> {
         if !Optimization::ScriptGroups.is_allowed() {
             return Some(Self::Disabled);
         }

@@ -3,10 +3,12 @@
 use foldhash::HashSet;
 use weft_redis::command::script::{Analysis, KeyName, Unproven};
 use weft_redis::resp::Request;
-use weft_routing::route::{INTERNAL_PREFIX, Reach, is_internal};
+use weft_routing::route::{Reach, is_internal};
 use weft_settings::affinity::Affinity;
 use weft_settings::ways::Optimization;
 use weft_txn::protocol::lua_text::{ARGUMENTS, keys_of};
+
+use crate::sandbox::stem;
 
 /// How far `call` reaches at most, by the `analysis` of its script.
 ///
@@ -36,9 +38,4 @@ pub fn proven_reach(analysis: &Analysis, call: &Request, affinity: &Affinity) ->
         reach = Reach::Groups;
     }
     Ok(reach)
-}
-
-/// The [stem](Affinity::stem) of `key`, unless one of weft's own keys may begin with it.
-pub(super) fn stem<'a>(key: &'a [u8], affinity: &Affinity) -> Option<&'a [u8]> {
-    affinity.stem(key).filter(|stem| !is_internal(stem) && !INTERNAL_PREFIX.starts_with(stem))
 }
