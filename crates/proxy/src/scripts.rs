@@ -64,8 +64,7 @@ impl Scripts {
             return Ok(self.cache.script(spec, request));
         }
         let shard = shard.or_else(|| self.engine.shards.by_health().first().copied());
-        let source = self.function(shard.ok_or(ExecError::Unreachable)?, request.arg(1)).await?;
-        Ok(source.map(|source| self.cache.table.of(&source)))
+        self.function(shard.ok_or(ExecError::Unreachable)?, request.arg(1)).await
     }
 
     /// Whether `request` calls a script or function that a server would not allow to write.

@@ -9,6 +9,7 @@ mod stamp;
 
 use std::collections::HashSet;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
@@ -18,12 +19,13 @@ use weft_redis::command::CommandSpec;
 use weft_redis::resp::{Proto, ReplyWriter, Request, Value, elements, error_reply};
 use weft_routing::route::{Place, is_error};
 use weft_routing::slot_map::ShardId;
-use weft_scripts::sandbox::source::{self, Source};
+use weft_scripts::Script;
+use weft_scripts::sandbox::source;
 use weft_txn::ExecError;
 
 use self::fetched::{Fetched, FetchedFunctions};
 use self::stamp::Stamp;
-use super::{Scripts, routed_to};
+use super::{Scripts, digest_of, routed_to};
 use crate::paused::or_detour;
 
 /// What this process remembers about libraries.
@@ -36,7 +38,7 @@ pub(super) struct Libraries {
 
 impl Scripts {
     /// The function `name` as `shard` has it now.
-    pub(crate) async fn function(&self, shard: ShardId, name: &[u8]) -> Result<Option<Source>, ExecError> {
+    pub(crate) async fn function(&self, shard: ShardId, name: &[u8]) -> Result<Option<Arc<Script>>, ExecError> {
         let fetched = &self.cache.libraries.fetched;
         let (known, known_stamp) = fetched.get(name, shard).unzip();
         // The stamp comes before the code, so a change in between makes the next call fetch again.
@@ -46,12 +48,14 @@ impl Scripts {
         let function = if is_unchanged { known } else { self.fetch(shard, name, known.map(|known| known.library)).await? };
         let Some(function) = function else { return Ok(None) };
         fetched.insert(name, &function, shard, stamp);
-        Ok(Some(function.source))
+        Ok(Some(self.cache.table.of_hashed(&function.source, &function.digest)))
     }
 
     /// Reads the function `name` from `shard`. It is probably still in `library`.
     async fn fetch(&self, shard: ShardId, name: &[u8], library: Option<Bytes>) -> Result<Option<Fetched>, ExecError> {
-        let find = |list: Value| source::function(&list, name).map(|(library, source)| Fetched { library, source });
+        let find = |list: Value| {
+            source::function(&list, name).map(|(library, source)| Fetched { library, digest: digest_of(source.text()), source })
+        };
         if let Some(library) = library {
             let request = Request::new(&[&b"FUNCTION"[..], b"LIST", b"LIBRARYNAME", &library, b"WITHCODE"]);
             if let Some(function) = find(self.read_libraries(shard, &request).await?) {

@@ -72,8 +72,12 @@ impl ScriptTable {
 
     /// The script of `source`, which is analysed if it is new.
     pub(crate) fn of(&self, source: &Source) -> Arc<Script> {
-        let digest = digest_of(source.text());
-        let found = self.lock().by_digest.get(&digest).map(|entry| Arc::clone(&entry.script));
+        self.of_hashed(source, &digest_of(source.text()))
+    }
+
+    /// The same for a caller that has the `digest` of its text.
+    pub(super) fn of_hashed(&self, source: &Source, digest: &[u8]) -> Arc<Script> {
+        let found = self.lock().by_digest.get(digest).map(|entry| Arc::clone(&entry.script));
         if let Some(script) = found.filter(|script| script.source() == source) {
             return self.up_to_date(script);
         }

@@ -19,6 +19,8 @@ pub(super) struct FetchedFunctions(Mutex<Entries>);
 pub(super) struct Fetched {
     pub(super) library: Bytes,
     pub(super) source: Source,
+    /// That of its text, which has the whole library.
+    pub(super) digest: Bytes,
 }
 
 #[derive(Debug, Default)]
