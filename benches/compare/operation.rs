@@ -31,6 +31,8 @@ pub(crate) enum Step {
     EvalSha(usize),
     /// A loaded script that adds a job to the one queue of all clients.
     AddJob,
+    /// A loaded script that notes the time at a job of that queue. weft cannot prove that it stays on its shard.
+    StampJob,
     /// WATCH of the first two keys.
     WatchBoth,
     Multi,
@@ -82,7 +84,7 @@ impl Operation {
         let keys = self.hops.iter().flatten().map(|step| match step {
             Step::Get(key) | Step::QueuedGet(key) | Step::Set(key) | Step::DecrBy(key) | Step::IncrBy(key) | Step::EvalSha(key) => key + 1,
             Step::MGet(count) | Step::MSet(count) => *count,
-            Step::Eval | Step::AddJob | Step::WatchBoth | Step::Multi | Step::Exec | Step::ExecIfCovered => 0,
+            Step::Eval | Step::AddJob | Step::StampJob | Step::WatchBoth | Step::Multi | Step::Exec | Step::ExecIfCovered => 0,
         });
         keys.max().unwrap_or(0).max(2)
     }
@@ -92,7 +94,7 @@ impl Operation {
         self.hops.iter().flatten().flat_map(|step| match step {
             Step::Set(key) => *key..key + 1,
             Step::MSet(count) => 0..*count,
-            Step::QueuedGet(_) | Step::MGet(_) | Step::Eval | Step::AddJob | Step::EvalSha(_) => 0..0,
+            Step::QueuedGet(_) | Step::MGet(_) | Step::Eval | Step::AddJob | Step::StampJob | Step::EvalSha(_) => 0..0,
             Step::Get(_) | Step::DecrBy(_) | Step::IncrBy(_) | Step::WatchBoth | Step::Multi | Step::Exec | Step::ExecIfCovered => 0..0,
         })
     }

@@ -11,6 +11,7 @@
 //! `routes` covers how requests start and are tried again, and `ahead` several rounds that are under way together.
 
 mod ahead;
+mod baton;
 mod routes;
 
 use stateright::{Checker, HasDiscoveries, Model, Property};
@@ -416,6 +417,7 @@ fn policy(order: PipelineOrder) -> RoundPolicy {
         order,
         is_strict: true,
         may_lock_ahead: false,
+        baton_place: None,
         may_defer_messages: true,
         notifies_writes: false,
         group_max: usize::MAX,

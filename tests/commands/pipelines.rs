@@ -1,5 +1,6 @@
 //! One connection with many requests in flight: they share their round trips, keep their order, and each has its own fate.
 
+mod batons;
 mod clock;
 mod direct;
 mod fate;

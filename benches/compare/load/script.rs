@@ -102,6 +102,10 @@ impl Hop {
                 let words = ["EVALSHA", JOB_DIGEST.as_str(), "3", "{q}:id", "{q}:wait", "{q}:due", "{q}:", "mail"];
                 (&words.map(|word| Argument::Bytes(word.as_bytes())), Expected::Number)
             }
+            Step::StampJob => {
+                let words = ["EVALSHA", STAMP_DIGEST.as_str(), "1", "{q}:stamps", "{q}:"];
+                (&words.map(|word| Argument::Bytes(word.as_bytes())), Expected::Number)
+            }
             Step::WatchBoth => (&[Argument::Bytes(b"WATCH"), key(A), key(B)], Expected::Status),
             Step::Multi => (&[Argument::Bytes(b"MULTI")], Expected::Status),
             Step::Exec => (&[Argument::Bytes(b"EXEC")], Expected::Executed),
@@ -163,6 +167,11 @@ pub(crate) const JOB: &str = "local call = redis.call local id = call('INCR', KE
     if call('EXISTS', job) == 1 then call('LREM', KEYS[2], 1, id) end call('HSET', job, 'name', ARGV[2], 'state', 'new') \
     call('LPUSH', KEYS[2], id) call('ZADD', KEYS[3], id, id) return id";
 static JOB_DIGEST: LazyLock<String> = LazyLock::new(|| sha1_smol::Sha1::from(JOB).digest().to_string());
+
+/// The script of [`Step::StampJob`].
+pub(crate) const STAMP: &str =
+    "redis.call('HSET', table.concat({ARGV[1], 'job'}), 'seen', redis.call('TIME')[1]) return redis.call('INCR', KEYS[1])";
+static STAMP_DIGEST: LazyLock<String> = LazyLock::new(|| sha1_smol::Sha1::from(STAMP).digest().to_string());
 
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]

@@ -20,7 +20,7 @@ use crate::cluster;
 use crate::cpus::Side;
 use crate::fleet;
 use crate::keyspace::{self, Placement};
-use crate::load::script::{JOB, LIMITER};
+use crate::load::script::{JOB, LIMITER, STAMP};
 use crate::load::{self, Order, Sample};
 use crate::operation::Step;
 use crate::process::{Server, free_address, run_by};
@@ -76,12 +76,13 @@ impl Shards {
         let wefts = (0..work.wefts).map(|_| self.start_weft(&shards, work.order, off)).collect::<Result<Vec<_>>>()?;
         let addresses: Vec<SocketAddr> = wefts.iter().map(|weft| weft.server.address()).collect();
         let steps = || work.operation.hops.iter().flatten();
-        let has_scripts = steps().any(|step| matches!(step, Step::AddJob | Step::Eval | Step::EvalSha(_)));
+        let has_scripts = steps().any(|step| matches!(step, Step::AddJob | Step::StampJob | Step::Eval | Step::EvalSha(_)));
         let value_bytes = if has_scripts { keyspace::NUMBER_BYTES } else { VALUE_BYTES };
         let mut client = Client::connect(addresses[0])?;
         if has_scripts {
-            client.call(&["SCRIPT", "LOAD", LIMITER])?;
-            client.call(&["SCRIPT", "LOAD", JOB])?;
+            for script in [LIMITER, JOB, STAMP] {
+                client.call(&["SCRIPT", "LOAD", script])?;
+            }
         }
         if has_scripts || steps().any(|step| matches!(step, Step::Get(_) | Step::MGet(_))) {
             keyspace::fill(&mut client, KEYS, value_bytes)?;

@@ -1,6 +1,6 @@
 //! The work that suits each optimization best, chosen by its trigger: data only.
 
-use crate::operation::Step::{AddJob, Eval, EvalSha, Exec, Get, MGet, Multi, QueuedGet, Set};
+use crate::operation::Step::{AddJob, Eval, EvalSha, Exec, Get, MGet, Multi, QueuedGet, Set, StampJob};
 use crate::operation::{A, B, Draw, Operation, Step, TRANSFER, WATCH_LOOP};
 
 /// What the clients do, and where.
@@ -77,6 +77,7 @@ pub(super) fn suiting(name: &str) -> Vec<Work> {
             vec![Work { kind: Kind::IdleWatches, ..watches }]
         }
         "chains" => vec![one_connection("64 scripts of one key in flight, 1 ms away", EvalSha(A), Draw::HotKey)],
+        "lasting_batons" => vec![one_connection("64 unproven scripts that read the clock in flight, 1 ms away", StampJob, Draw::HotKey)],
         "held_pipelines" => vec![one_connection("64 scripts of a key each in flight, 1 ms away", EvalSha(A), Draw::Apart(3))],
         "shared_holds" => {
             let sets = || work("SET, pipelines of 16", &[&[Set(A)]], Draw::Apart(3)).pipelined(16);
@@ -128,6 +129,7 @@ pub(super) fn counters(name: &str) -> &'static [&'static str] {
         "watch_turns" => &["watch_turn"],
         "parking" => &["parked_watch"],
         "chains" => &["chain"],
+        "lasting_batons" => &["lasting_baton"],
         "held_pipelines" => &["held_pipeline"],
         "shared_holds" => &["shared_hold"],
         "lock_ahead" => &["lock_ahead"],

@@ -450,6 +450,8 @@ counters! {
     WayScriptGroup = "weft_ways_total" r#"way="script_group""#;
     /// Chains in which several requests of a client have run.
     WayChain = "weft_ways_total" r#"way="chain""#;
+    /// Chains that were sent before an earlier one of their client was answered.
+    WayLastingBaton = "weft_ways_total" r#"way="lasting_baton""#;
     /// Groups of a client's requests that have kept their order under locks.
     WayHeldPipeline = "weft_ways_total" r#"way="held_pipeline""#;
     /// Holds that several chains of such groups have shared.

@@ -52,6 +52,8 @@ optimizations! {
     Parking = "parking";
     /// A connection's requests for one participant go in one round trip.
     Chains = "chains";
+    /// A connection has several chains of unproven scripts in flight.
+    LastingBatons = "lasting_batons";
     /// A connection's requests for several participants keep their order by locks, and run at once.
     HeldPipelines = "held_pipelines";
     /// The pipelines of a worker share one hold at each shard, and one script that runs their plain commands and releases their locks.

@@ -3,7 +3,8 @@
 //! No script can call a client's script. So each *link* of a chain is a call of its own, inside a guard that checks its locks. A link may
 //! not run: a key is locked, the server lacks the script, or the sandbox stops it. Then no later link may run either. So each link that
 //! writes passes a *baton* on when it has ended, and the later ones run only with that. The baton is a key that exists only inside the
-//! chain's MULTI. The links share one reply and its time-out, so a link that is slow, or has a large reply, keeps the baton too.
+//! chain's MULTI, unless it is a [lasting one](LastingBaton). The links share one reply and its time-out, so a link that is slow, or has a
+//! large reply, keeps the baton too.
 //!
 //! If weft has no memory for that reply, the writes in it lose theirs. So a read that may be large runs beside writes only in weft's own
 //! script, which withholds a large reply and ends the chain there. Any other such read goes in a chain without writes.
@@ -16,6 +17,7 @@
 mod flight;
 mod guarded;
 pub mod held;
+mod lasting;
 mod requests;
 mod single;
 mod step;
@@ -36,6 +38,7 @@ use weft_shards::upstream::{Node, call, call_dedicated, call_written, needs_own_
 use self::flight::Flight;
 pub use self::guarded::Guarded;
 use self::guarded::Stop;
+pub use self::lasting::{Handover, LastingBaton};
 pub use self::single::SingleCall;
 use crate::one_phase::{lost, native_replies, refused};
 use crate::outcome::ExecError;
@@ -135,6 +138,8 @@ pub enum Form {
 pub enum ChainKind {
     /// Requests that only keep their order.
     Pipeline,
+    /// The same, in one of several chains that are under way together.
+    Continued(Handover),
     /// The same, while this transaction holds all of their keys.
     Held(TxnId),
     /// The commands of one EXEC. If there are several and one writes, no script may have the flag `no-writes`: each has to pass the baton.
@@ -145,8 +150,17 @@ impl ChainKind {
     fn holder(self) -> Option<TxnId> {
         match self {
             Self::Held(tid) => Some(tid),
-            Self::Pipeline | Self::Transaction => None,
+            Self::Pipeline | Self::Continued(_) | Self::Transaction => None,
         }
+    }
+
+    fn handover(self) -> Option<Handover> {
+        if let Self::Continued(handover) = self { Some(handover) } else { None }
+    }
+
+    /// Whether it is sent before an earlier chain is answered. Then it gets one try, since it cannot tell a lock from a missing baton.
+    pub fn follows(self) -> bool {
+        self.handover().is_some_and(Handover::follows)
     }
 }
 
@@ -201,8 +215,11 @@ pub fn reach<'a>(links: impl Iterator<Item = &'a Link>) -> usize {
 }
 
 /// Sends `links` until the first has run. Returns the replies of those that have, or none if the server lacks the first one's script.
+///
+/// A chain that [follows](ChainKind::follows) another fails with [`ExecError::LockWait`] instead of waiting.
 pub async fn advance(waits: &Waits, links: &[&Link], terms: ChainTerms) -> Result<Vec<LinkResult>, ExecError> {
     assert!(terms.kind == ChainKind::Transaction || reach(links.iter().copied()) == links.len(), "the links fit in one chain");
+    assert!(terms.kind.handover().is_none() || links.iter().all(|link| link.is_script() && link.writes), "each link passes the baton");
     let holder = terms.kind.holder();
     let is_atomic_alone = links.len() == 1 && (holder.is_some() || links[0].script.is_some());
     assert!(terms.form != Form::Bare || is_atomic_alone, "without MULTI, only locks or a script keep a link atomic");
@@ -215,6 +232,7 @@ pub async fn advance(waits: &Waits, links: &[&Link], terms: ChainTerms) -> Resul
     }
     let writes = links.iter().any(|link| link.writes);
     let attempt = async |target: Target| match send(&target, &flight, terms, writes).await {
+        Attempt::Locked(_) | Attempt::Redirected(_) if terms.kind.follows() => Attempt::Failed(ExecError::LockWait),
         // `persist` would wait for the holder's own latches.
         Attempt::Locked(_) if holder.is_some() => Attempt::Done(None),
         // The importing node would refuse too, because it lacks the baton or the locks.
@@ -283,7 +301,12 @@ async fn send(target: &Target, flight: &Flight<'_>, terms: ChainTerms, writes: b
     if !is_bare {
         requests.push(EXEC.clone());
     }
-    let replies = if terms.needs_own_conn || is_bare || needs_own_conn(&requests) || overflow::limit() == OutputLimit::Tight {
+    let is_dedicated = terms.needs_own_conn || is_bare || needs_own_conn(&requests) || overflow::limit() == OutputLimit::Tight;
+    if is_dedicated && terms.kind.follows() {
+        // It would take a connection from the pool, and might still arrive before the baton.
+        return Attempt::Locked(None);
+    }
+    let replies = if is_dedicated {
         Box::pin(call_dedicated(node, target.place.db, terms.proto, &requests, &mut None)).await
     } else {
         call(&node.chains(target.place.db, terms.proto), &requests).await

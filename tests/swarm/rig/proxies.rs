@@ -247,7 +247,7 @@ pub(crate) fn time_outs(world: &World) -> [u64; 3] {
 /// A value of `WEFT_WAYS`. Unless `world` is eager, half of the optimizations are on, a quarter is off, and load decides the rest.
 fn forced(world: &World, is_earlier: bool, rng: &mut Rng) -> String {
     // The previous release does not start with a switch that it lacks.
-    let newer = [Optimization::SharedHolds, Optimization::LockAhead];
+    let newer = [Optimization::LastingBatons, Optimization::SharedHolds, Optimization::LockAhead];
     let known = Optimization::ALL.iter().filter(|way| !is_earlier || !newer.contains(way));
     if world.has(Eager) {
         return known.map(|way| format!("{}=on", way.name())).collect::<Vec<_>>().join(",");

@@ -107,6 +107,13 @@ impl Profile {
         self.is_confined && !matches!(self.unit_kind, UnitKind::Waking(_) | UnitKind::Copies | UnitKind::Solo)
     }
 
+    /// Its participant, if it is a script that can pass a baton to the next chain, and that no lock could fix instead. A message would be
+    /// sent too late for that chain.
+    pub fn baton_place(&self) -> Option<Place> {
+        let UnitKind::Chained(place) = self.unit_kind else { return None };
+        (self.is_script && self.writes && !self.is_confined && !self.publishes).then_some(place)
+    }
+
     pub(super) fn has_conditions(&self) -> bool {
         !self.checked.is_empty()
     }

@@ -4,6 +4,9 @@
 //! shard as one unit. One or two runs just follow each other. With more, a group of requests locks its keys, and then runs at all shards at
 //! once. It asks for these locks while earlier rounds are still under way.
 //!
+//! No lock covers a script that may use keys beyond its own. Chains of such scripts for one participant follow each other without waiting,
+//! and its shard keeps their order by a baton.
+//!
 //! A message has no key to lock. So a group keeps its locks until its messages are sent, and no client sees a later write before them.
 //!
 //! Running together must never delay the first request. So a write does not join a first read, and a commit does not join a plain write:
@@ -15,6 +18,7 @@ use weft_settings::config::PipelineOrder;
 use super::components::{Components, Contents};
 use super::predecessors::{EarlierRequests, Predecessors};
 use super::profile::{Demand, Profile, UnitKind};
+use crate::route::Place;
 
 /// An unfinished request.
 #[derive(Clone, Copy)]
@@ -36,6 +40,8 @@ pub enum Round {
     Free(Vec<Vec<usize>>),
     /// A group that holds all of its keys before any request runs.
     Held(Vec<usize>),
+    /// A chain that passes its baton on to the next one. It awaits that of the running requests.
+    Continued(Vec<usize>),
 }
 
 /// The settings by which rounds are chosen.
@@ -47,6 +53,8 @@ pub struct RoundPolicy {
     pub is_strict: bool,
     /// A round may begin while earlier ones are under way.
     pub may_lock_ahead: bool,
+    /// The last round was a chain of scripts that can [pass a baton](Profile::baton_place) there. It has ended, or does pass one on.
+    pub baton_place: Option<Place>,
     /// A request may run under its lock before an earlier message is sent, since no shard would keep that lock waiting.
     pub may_defer_messages: bool,
     /// A shard sends keyspace notifications for writes. None may then come before an earlier message.
@@ -61,6 +69,9 @@ impl RoundPolicy {
     /// The next round of `requests`. `may_lock` says by its number whether a request's keys may be locked to keep the order.
     pub fn next(self, requests: &[Waiting<'_>], may_lock: impl Fn(usize) -> bool) -> Round {
         let (running, waiting) = requests.split_at(requests.iter().take_while(|request| request.is_running).count());
+        if let Some(chain) = self.continued(waiting) {
+            return Round::Continued(chain);
+        }
         if self.order == PipelineOrder::All && !running.is_empty() {
             return self.ahead(running, waiting, may_lock).unwrap_or(Round::Free(Vec::new()));
         }
@@ -74,6 +85,14 @@ impl RoundPolicy {
         let group = self.group(requests, may_lock);
         let delays_first = !requests[0].profile.writes && group.iter().any(|request| request.profile.writes);
         if !delays_first && self.has_many_rounds(&group) { Round::Held(numbers(&group)) } else { Round::Free(units) }
+    }
+
+    /// The next unit of the `waiting` requests, if all of it can follow the last round by a baton.
+    fn continued(self, waiting: &[Waiting<'_>]) -> Option<Vec<usize>> {
+        let place = self.baton_place.filter(|_| self.order == PipelineOrder::All)?;
+        let first = &waiting[..waiting.len().min(CONTINUED_MAX)];
+        let unit = self.units(first).pop()?;
+        first[..unit.len()].iter().all(|request| request.profile.baton_place() == Some(place)).then_some(unit)
     }
 
     /// The round of the first `waiting` requests, if it can begin while the `running` ones are under way. It is sent when those are fixed.
@@ -254,20 +273,27 @@ fn numbers(requests: &[Waiting<'_>]) -> Vec<usize> {
 /// More scripts of one participant in a row are worth a chain of their own.
 const IN_PLACE_RUN_MAX: usize = 8;
 
+/// So many requests fit in one chain. The next chain awaits the baton of the last of them.
+const CONTINUED_MAX: usize = 64;
+
 /// A held group takes its locks in one round trip, and runs in a second one.
 const FREE_ROUNDS_MAX: usize = 2;
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::route::Place;
     use crate::slot_map::ShardId;
 
+    fn place(shard: u8) -> Place {
+        Place { slot: None, shard: ShardId::new(shard.into()), db: 0 }
+    }
+
     /// Each word is a request: a letter for its kind, a digit for its shard, and a letter for its key. It is running if a `!` follows.
+    /// A last `^` says that the last round has a baton at shard 0.
     fn plan(order: PipelineOrder, words: &str, may_lock: impl Fn(usize) -> bool) -> Round {
         let profile = |word: &str| {
             let [kind, shard, key] = [0, 1, 2].map(|at| word.as_bytes()[at]);
-            let chained = UnitKind::Chained(Place { slot: None, shard: ShardId::new(shard.into()), db: 0 });
+            let chained = UnitKind::Chained(place(shard));
             let unit_kind = match kind {
                 b'T' => UnitKind::TwoPhase(shard.into()),
                 b'X' => UnitKind::Copies,
@@ -281,11 +307,11 @@ mod tests {
                 used: smallvec::SmallVec::new(),
                 checked: Vec::new(),
                 writes: kind != b'R',
-                is_script: matches!(kind, b'S' | b'C' | b'N' | b'O'),
+                is_script: matches!(kind, b'S' | b'C' | b'N' | b'O' | b'U' | b'P'),
                 reads_clock: kind == b'C',
                 script_on_copies: matches!(kind, b'S' | b'X' | b'O').then_some(u64::from(kind == b'O')),
-                publishes: matches!(kind, b'M' | b'N'),
-                is_confined: true,
+                publishes: matches!(kind, b'M' | b'N' | b'P'),
+                is_confined: !matches!(kind, b'U' | b'P'),
             }
         };
         let profiles = Vec::from_iter(words.split(' ').map(profile));
@@ -296,6 +322,7 @@ mod tests {
             order,
             is_strict: true,
             may_lock_ahead: true,
+            baton_place: words.ends_with('^').then(|| place(b'0')),
             may_defer_messages: true,
             notifies_writes: false,
             group_max: 64,
@@ -364,6 +391,22 @@ mod tests {
             ("X0a C0a X1a", free(&[&[0]])),
             ("X0a O0a X1a", free(&[&[0]])),
             ("S0a X0a X0a", free(&[&[0]])),
+        ] {
+            assert_eq!(plan(PipelineOrder::All, words, |_| true), expected, "{words}");
+        }
+    }
+
+    #[test]
+    fn unproven_scripts_follow_a_chain_that_passes_its_baton_on() {
+        for (words, expected) in [
+            ("U0a U0b", free(&[&[0, 1]])),
+            ("U0a! U0b", free(&[])),
+            ("U0a U0b^", Round::Continued(vec![0, 1])),
+            ("U0a! U0a U0b U1c^", Round::Continued(vec![1, 2])),
+            ("U0a! U1b^", free(&[])),
+            ("U0a! U0b R0c^", free(&[])),
+            ("U0a! P0b^", free(&[])),
+            ("U0a R0b U0c^", free(&[&[0, 1, 2]])),
         ] {
             assert_eq!(plan(PipelineOrder::All, words, |_| true), expected, "{words}");
         }

@@ -135,7 +135,8 @@ impl<'a> Flight<'a> {
             } else {
                 locks_of_reads.extend_from_slice(&locks);
             }
-            let action = if step.passes_baton() && Some(index) < last_script { Action::RunAndPass } else { Action::Run };
+            let is_awaited = Some(index) < last_script || self.terms.kind.handover().is_some();
+            let action = if step.passes_baton() && is_awaited { Action::RunAndPass } else { Action::Run };
             self.push_step(step, &locks, action);
         }
     }
@@ -175,9 +176,11 @@ impl<'a> Flight<'a> {
     /// The locks that must be free for `step`. Beside a holder's locks, only those that stand in for a watch can exist.
     fn locks(&self, step: &Step<'_>) -> Vec<Bytes> {
         match self.terms.kind {
-            ChainKind::Pipeline | ChainKind::Transaction => guarded::locks(&self.requests.participant, &step.batch.keys),
             ChainKind::Held(_) if step.writes() => guarded::shares(&step.batch).collect(),
             ChainKind::Held(_) => Vec::new(),
+            ChainKind::Pipeline | ChainKind::Continued(_) | ChainKind::Transaction => {
+                guarded::locks(&self.requests.participant, &step.batch.keys)
+            }
         }
     }
 

@@ -8,6 +8,7 @@
 -- - `is_probe`: the call only shows that the script could run.
 -- - `may_end`: the chain may end behind this link. It does if the link takes over 10 ms, or its reply has over 256 KiB.
 --   A link that passes no baton shares the awaited one with later links, and deletes it after such a reply.
+-- - `entry`: the baton is a lasting one, and this field of the last key.
 -- If `holder` is true, the link is alone under a hold. The guard then has no keys, and `locks` packs the lock set, the holder and the locks.
 -- MONITOR hides calls that are spelt like these.
 -- luacheck: globals KEYS ARGV
@@ -17,12 +18,12 @@ return (function(script)
   if #args == 0 then return end
   local fields = args[#args]
   args[#args] = nil
-  local token, _, locks, holder, awaited, passed, db, is_probe, may_end
+  local token, _, locks, holder, awaited, passed, db, is_probe, may_end, entry
   -- Unpacking costs nearly as much as a command, and a lone link needs no field while its participant has no lock. 0xc0 is a packed nil.
   if string.byte(fields, -1) == 0xc0 and call('eXISTS', keys[#keys]) == 0 then
     keys[#keys] = nil
   else
-    token, _, locks, holder, awaited, passed, db, is_probe, may_end = cmsgpack.unpack(fields)
+    token, _, locks, holder, awaited, passed, db, is_probe, may_end, entry = cmsgpack.unpack(fields)
   end
   if holder ~= nil then
     if holder == true then
@@ -32,7 +33,11 @@ return (function(script)
       locks = nil
     else
       baton, keys[#keys] = keys[#keys], nil
-      if awaited and call('gET', baton) ~= awaited then return { ok = token } end
+      if awaited then
+        local found
+        if entry then found = call('hGET', baton, entry) else found = call('gET', baton) end
+        if found ~= awaited then return { ok = token } end
+      end
       if holder and call('sISMEMBER', keys[#keys], holder) ~= 1 then return { ok = token .. ' lost' } end
     end
   end
@@ -114,7 +119,13 @@ return (function(script)
     -- The script may have chosen another mode of replication, or another database. `guarded.rs` omits the first statement if it cannot.
     redis.set_repl(redis.REPL_ALL)
     if db then call('sELECT', db) end
-    if ends_chain then call('dEL', baton) else call('sET', baton, passed) end
+    if ends_chain then
+      call('dEL', baton)
+    elseif entry then
+      call('hSET', baton, entry, passed)
+    else
+      call('sET', baton, passed)
+    end
   end
   return reply
 end)

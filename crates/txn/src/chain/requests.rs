@@ -17,7 +17,9 @@ pub(super) struct Requests<'a> {
     /// Marks the guard's own answers.
     pub(super) token: String,
     /// The baton's value behind the requests so far.
-    baton: Option<String>,
+    baton: Option<Vec<u8>>,
+    /// How many of them pass it on.
+    passes: usize,
 }
 
 /// The call of a script, without what its guard needs.
@@ -41,7 +43,9 @@ pub(super) enum Action {
 
 impl<'a> Requests<'a> {
     pub(super) fn new(participant: Participant, db: Option<u32>, terms: ChainTerms) -> Self {
-        Self { all: Vec::new(), texts: Vec::new(), participant, terms, db, token: format!("{:016x}", fastrand::u64(..)), baton: None }
+        let token = format!("{:016x}", fastrand::u64(..));
+        let baton = terms.kind.handover().filter(|handover| handover.follows()).map(|handover| handover.value_after(0));
+        Self { all: Vec::new(), texts: Vec::new(), participant, terms, db, token, baton, passes: 0 }
     }
 
     pub(super) fn all(&self) -> &[Request] {
@@ -67,7 +71,7 @@ impl<'a> Requests<'a> {
     }
 
     pub(super) fn delete_baton(&mut self) {
-        if self.baton.take().is_some() {
+        if self.baton.take().is_some() && self.terms.kind.handover().is_none() {
             let baton = internal_keys::baton(&self.participant);
             self.push_behind_script(std::iter::once(Request::new(&[b"DEL", &baton[..]])));
         }
@@ -119,18 +123,29 @@ impl<'a> Requests<'a> {
         let awaited = self.baton.clone();
         let mut passed = None;
         if action != Action::Run {
-            passed = Some(format!("{}{}", self.token, self.all.len()));
+            self.passes += 1;
+            passed = Some(self.next_baton());
             self.baton.clone_from(&passed);
         }
-        for field in [holder.map(|tid| tid.to_string()), awaited, passed, self.db.map(|db| db.to_string())] {
+        for field in [holder.map(|tid| tid.to_string().into()), awaited, passed, self.db.map(|db| db.to_string().into())] {
             match field {
-                Some(text) => fields.text(text.as_bytes()),
+                Some(text) => fields.text(&text),
                 None => fields.flag(false),
             };
         }
         fields.flag(action == Action::Probe);
         fields.flag(action == Action::RunAndPass && self.terms.kind != ChainKind::Transaction);
-        vec![lock_set, internal_keys::baton(&self.participant)]
+        let Some(handover) = self.terms.kind.handover() else { return vec![lock_set, internal_keys::baton(&self.participant)] };
+        fields.text(handover.tid.name().as_bytes());
+        vec![lock_set, internal_keys::holds(&self.participant)]
+    }
+
+    /// The value that the latest call gives the baton.
+    fn next_baton(&self) -> Vec<u8> {
+        match self.terms.kind.handover() {
+            Some(handover) => handover.value_after(self.passes),
+            None => format!("{}{}", self.token, self.passes).into(),
+        }
     }
 
     /// Whether the next call of `script` brings its text. In a pipeline, a later script may be one that a client has flushed.

@@ -37,7 +37,7 @@ impl Fields {
         self.put(text)
     }
 
-    pub(super) fn number(&mut self, number: u64) -> &mut Self {
+    pub(crate) fn number(&mut self, number: u64) -> &mut Self {
         match u8::try_from(number) {
             Ok(small @ ..0x80) => self.put(&[small]),
             _ if number <= u16::MAX.into() => self.put(&[0xcd]).put(&number.to_be_bytes()[6..]),

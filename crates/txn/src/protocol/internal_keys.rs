@@ -104,7 +104,8 @@ pub fn record_index(participant: &Participant) -> Bytes {
     internal(participant, RECORD_INDEX, b"")
 }
 
-/// The list of holds: a hash from each transaction that has locks without a record to their names. DBSIZE uses it.
+/// The list of holds: a hash from each transaction that has locks without a record to their names. DBSIZE uses it. It also has the
+/// [lasting batons](crate::chain::LastingBaton).
 pub fn holds(participant: &Participant) -> Bytes {
     internal(participant, HOLDS, b"")
 }

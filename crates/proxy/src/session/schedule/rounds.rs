@@ -12,9 +12,11 @@ use weft_routing::order::Jobs;
 use weft_routing::order::profile::{Profile, UnitKind};
 use weft_routing::order::retry::{Retry, RetrySteps};
 use weft_routing::order::round::{Round, RoundPolicy, Waiting};
+use weft_routing::route::Place;
 use weft_settings::config::PipelineOrder;
 use weft_settings::ways::Optimization;
 use weft_shards::upstream::overload::on_behalf_of;
+use weft_txn::chain::{ChainKind, LastingBaton};
 use weft_txn::with_lock_time;
 
 use super::contention::Contention;
@@ -46,6 +48,10 @@ pub(super) struct Schedule {
     /// A job has come or a unit has ended since the last round was chosen.
     has_changed: bool,
     turns: Turns,
+    /// Where the last round could have passed a baton on. Only the next one does, so that a single chain pays nothing.
+    baton_place: Option<Place>,
+    /// The baton of the rounds under way.
+    baton: Option<LastingBaton>,
     retry_steps: RetrySteps,
 }
 
@@ -65,6 +71,8 @@ enum Manner {
     Free,
     /// They lock their keys first.
     Held,
+    /// They are a chain of this kind, whose order the shard keeps.
+    Continued(ChainKind),
     /// They were direct requests, and get one try that waits for nothing.
     Retry,
 }
@@ -84,6 +92,9 @@ impl Schedule {
         loop {
             let job_count = self.jobs.len();
             self.poll_rounds(cx);
+            if let Some(baton) = self.baton.take_if(|_| self.rounds.is_empty()) {
+                baton.delete(&client.context.engine.shards);
+            }
             if client.state.is_killed() {
                 self.remove(|entry| entry.unit.is_none());
                 return Poll::Pending;
@@ -202,6 +213,10 @@ impl Schedule {
         let round = FuturesUnordered::new();
         match self.next_round(client) {
             Round::Held(group) => round.push(self.begin_jobs(&group, runner, Manner::Held)),
+            Round::Continued(chain) => {
+                let kind = self.hand_over(&chain, &runner.executor);
+                round.push(self.begin_jobs(&chain, runner, Manner::Continued(kind)));
+            }
             Round::Free(units) if units.is_empty() => self.has_changed = false,
             Round::Free(units) => {
                 for unit in &units {
@@ -214,15 +229,25 @@ impl Schedule {
         }
     }
 
+    /// The kind of the `chain` that takes the baton over, or begins a new one.
+    fn hand_over(&mut self, chain: &[usize], executor: &Executor) -> ChainKind {
+        let Some(place) = self.baton_place else { unreachable!("the policy continues only a chain") };
+        let baton = self.baton.get_or_insert_with(|| LastingBaton::new(&executor.services.engine.shards, place, executor.proto));
+        ChainKind::Continued(baton.hand_over(chain.len()))
+    }
+
     fn next_round(&self, client: &Client) -> Round {
         let context = &client.context;
         let now = Instant::now();
         let candidates = self.candidates(client);
         let has_messages = candidates.iter().any(|candidate| candidate.profile.publishes);
+        let may_continue = self.rounds.is_empty() || self.baton.is_some();
+        let has_batons = Optimization::LastingBatons.is_allowed() && Optimization::Chains.is_allowed();
         let policy = RoundPolicy {
             order: context.config.pipeline_order,
             is_strict: context.is_strict(),
             may_lock_ahead: Optimization::LockAhead.is_allowed(),
+            baton_place: self.baton_place.filter(|_| may_continue && has_batons),
             may_defer_messages: has_messages && context.upstreams.map().ids().all(|shard| context.engine.shards.is_well(shard)),
             notifies_writes: context.engine.shards.abilities().notifies_writes,
             group_max: context.contention.group_max(now),
@@ -283,9 +308,11 @@ impl Schedule {
         for job in &jobs {
             job.stage.set(Stage::Running);
         }
+        self.baton_place = jobs[jobs.len() - 1].profile.baton_place();
         let is_ordered = runner.executor.services.config.pipeline_order == PipelineOrder::All;
         let turn = if is_ordered { self.turns.next(number) } else { Turns::default().next(number) };
-        runner.executor.services.counts.add(Counter::WayLockAhead, u64::from(!turn.is_first()));
+        let way = if matches!(manner, Manner::Continued(_)) { Counter::WayLastingBaton } else { Counter::WayLockAhead };
+        runner.executor.services.counts.add(way, u64::from(!turn.is_first()));
         let window = Rc::clone(&jobs[0].window);
         let runner = Rc::clone(runner);
         let work = async move {
@@ -329,6 +356,10 @@ impl Runner {
         match manner {
             Manner::Retry => return Box::pin(retry::run(&Unit::new(&self.executor, jobs, &self.claim))).await,
             Manner::Held => Box::pin(held::run(&self.executor, jobs, &self.claim, &self.contention, turn)).await,
+            Manner::Continued(kind) => {
+                let unit = Unit::new(&self.executor, jobs, &self.claim);
+                unit.supervise(Box::pin(unit.chain(kind))).await;
+            }
             Manner::Free if !turn.take().await => return,
             Manner::Free => {
                 let unit = Unit::new(&self.executor, jobs, &self.claim);

@@ -77,8 +77,8 @@ impl<'a> Unit<'a> {
         match self.jobs[0].profile.unit_kind {
             UnitKind::Message => Box::pin(self.publish()).await,
             UnitKind::Copies if is_shared => Box::pin(self.compute()).await,
-            _ if self.jobs.iter().any(|job| job.call.is_some()) => Box::pin(self.chain()).await,
-            UnitKind::Chained(_) if is_shared && self.needs_chain() => Box::pin(self.chain()).await,
+            _ if self.jobs.iter().any(|job| job.call.is_some()) => Box::pin(self.chain(ChainKind::Pipeline)).await,
+            UnitKind::Chained(_) if is_shared && self.needs_chain() => Box::pin(self.chain(ChainKind::Pipeline)).await,
             // The unit does not wait for a lock, because then each job would wait for the keys of the others.
             UnitKind::Chained(_) | UnitKind::Native(_) if is_shared && !needs_replicas && self.has_healthy_shards() => {
                 self.try_once().await
@@ -215,20 +215,18 @@ impl<'a> Unit<'a> {
     }
 
     /// Sends one chain. The jobs that it does not reach wait again.
-    async fn chain(&self) {
+    pub(super) async fn chain(&self, kind: ChainKind) {
         let services = &self.executor.services;
         let chained = self.links();
         let mut sent = &self.jobs[..chained.len()];
-        let Ran { results, messages, strayed } = match services
-            .blocking
-            .writing(&mut sent, async |_| self.executor.advance(&chained, ChainKind::Pipeline, Form::Digest).await)
-            .await
-        {
-            Ok(ran) => ran,
-            // No chain runs on a full server, but the script alone may.
-            Err(ExecError::Refused(_)) => return mark_exclusive(sent),
-            Err(error) => return self.fail(sent, &error),
-        };
+        let Ran { results, messages, strayed } =
+            match services.blocking.writing(&mut sent, async |_| self.executor.advance(&chained, kind, Form::Digest).await).await {
+                Ok(ran) => ran,
+                Err(error) if kind.follows() && !error.may_be_applied() => return,
+                // No chain runs on a full server, but the script alone may.
+                Err(ExecError::Refused(_)) => return mark_exclusive(sent),
+                Err(error) => return self.fail(sent, &error),
+            };
         let lost = self.executor.pass_on(notes::numbered(messages)).await;
         let next = sent.get(results.len());
         for (number, (job, result)) in sent.iter().zip(results).enumerate() {

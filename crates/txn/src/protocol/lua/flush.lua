@@ -9,7 +9,8 @@ local is_held, kept = false, {}
 participants.each(function(prefix, db)
   local found = redis.pcall('EXISTS', prefix .. 'h', prefix .. 'm', prefix .. 'k', prefix .. 'r')
   if found == 0 or type(found) == 'table' then return end
-  is_held = ARGV[4] == '1' and redis.call('EXISTS', prefix .. 'h') == 1
+  -- Without a lock set, the list of holds has only batons.
+  is_held = ARGV[4] == '1' and redis.call('EXISTS', prefix .. 'h', prefix .. 'g') == 2
   local layout = redis.call('GET', prefix .. 'm')
   if layout then kept[#kept + 1] = { db, 'SET', prefix .. 'm', layout } end
   for _, tid in ipairs(redis.call('SMEMBERS', prefix .. 'k')) do
