@@ -4,7 +4,8 @@
 //!
 //! - The recorder lets a server finish the requests of one connection before it gets those of another. So the tape has the order in which
 //!   the server ran them, which decides whether a WATCH breaks or a lock is free.
-//! - The guard of a chain stops it after a slow script. The recorder lifts that limit, for both servers.
+//! - A chain ends after a slow script, and a group of scripts when its time is up. Under callgrind all scripts are slow, and slower on a
+//!   busy machine. The recorder lifts these limits, for both servers.
 //! - The player postpones the deadlines of prepares.
 
 use std::collections::hash_map::Entry;
@@ -136,7 +137,7 @@ fn record(mut weft: TcpStream, server: SocketAddr, connection: Connection, relay
     Ok(server.shutdown(Shutdown::Both)?)
 }
 
-/// Replaces scripts that have a [`TIME_LIMIT`] by copies that never reach theirs. The copies have the same length, and do the same work.
+/// Replaces scripts that have [`TIME_LIMITS`] by copies that never reach theirs. The copies have the same length, and do the same work.
 #[derive(Default)]
 struct UntimedScripts {
     /// The digest of each copy, by that of its original.
@@ -159,10 +160,10 @@ impl UntimedScripts {
     /// What takes the place of `script`, which is a text or a digest.
     fn replacement(&mut self, script: &[u8]) -> Option<Vec<u8>> {
         let text = str::from_utf8(script).ok()?;
-        if !text.contains(TIME_LIMIT) {
+        let copy = TIME_LIMITS.iter().fold(text.to_owned(), |copy, (limit, lifted)| copy.replace(limit, lifted));
+        if copy == text {
             return self.digests.get(script).cloned();
         }
-        let copy = text.replace(TIME_LIMIT, "> 1e99");
         self.digests.insert(digest(text).into_bytes(), digest(&copy).into_bytes());
         Some(copy.into_bytes())
     }
@@ -220,25 +221,28 @@ fn in_time(request: &Request) -> Vec<u8> {
 /// Enough for a server under valgrind on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// How `guard.lua` tests whether a script has taken too many seconds.
-const TIME_LIMIT: &str = "> 0.01";
+/// How `guard.lua` and the sandbox's `group.lua` spell their limits in seconds, and what takes their place.
+const TIME_LIMITS: [(&str, &str); 2] = [("> 0.01", "> 1e99"), ("= 0.03, 4194304, 0.001", "= 1e99, 4194304, 1e+99")];
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn the_guard_loses_its_time_limit_and_later_calls_name_the_copy() {
+    fn a_script_loses_its_time_limit_and_later_calls_name_the_copy() {
         let guard = include_str!("../../../crates/txn/src/chain/guard.lua");
-        let mut scripts = UntimedScripts::default();
-        let mut by_text = Request::new(&["EVAL", guard, "0"]);
-        scripts.substitute(&mut by_text);
-        let copy = String::from_utf8_lossy(by_text.arg(1));
-        assert_ne!(copy, guard, "TIME_LIMIT must match the guard's text");
-        assert_eq!(copy.len(), guard.len());
+        let group = include_str!("../../../crates/scripts/src/sandbox/lua/lib/group.lua");
+        for script in [guard, group] {
+            let mut scripts = UntimedScripts::default();
+            let mut by_text = Request::new(&["EVAL", script, "0"]);
+            scripts.substitute(&mut by_text);
+            let copy = String::from_utf8_lossy(by_text.arg(1));
+            assert_ne!(copy, script, "TIME_LIMITS must match the script's text");
+            assert_eq!(copy.len(), script.len());
 
-        let mut by_digest = Request::new(&["EVALSHA", digest(guard).as_str(), "0"]);
-        scripts.substitute(&mut by_digest);
-        assert_eq!(by_digest.arg(1), digest(&copy).as_bytes());
+            let mut by_digest = Request::new(&["EVALSHA", digest(script).as_str(), "0"]);
+            scripts.substitute(&mut by_digest);
+            assert_eq!(by_digest.arg(1), digest(&copy).as_bytes());
+        }
     }
 }
