@@ -42,12 +42,15 @@ impl Pace {
         CAPACITY / self.limits.borrow().get(&kind).copied().unwrap_or(LIMIT_FIRST)
     }
 
-    /// Notes requests that have run together. Any of their kinds may have taken all of the time that has `elapsed`.
-    pub(super) fn note(&self, mut samples: Vec<Sample>, elapsed: Duration, reply_timeout: Duration) {
+    /// Notes requests that have run together, behind requests of the `earlier` kinds. Any of their kinds may have taken all of the time that
+    /// has `elapsed`.
+    pub(super) fn note(&self, mut samples: Vec<Sample>, earlier: &[u64], elapsed: Duration, reply_timeout: Duration) {
         samples.sort_unstable_by_key(|sample| sample.kind);
         for alike in samples.chunk_by(|one, next| one.kind == next.kind) {
             let largest = alike.iter().map(|sample| sample.reply_bytes).fold(0, usize::max);
-            self.grow(alike[0].kind, alike.len(), ceiling(alike.len(), largest, elapsed, reply_timeout));
+            let kind = alike[0].kind;
+            let in_flight = alike.len() + earlier.iter().filter(|other| **other == kind).count();
+            self.grow(kind, alike.len(), ceiling(in_flight, largest, elapsed, reply_timeout));
         }
     }
 
@@ -118,3 +121,20 @@ pub(super) const REPLY_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// A client may generate scripts without end.
 const KINDS_MAX: usize = 64;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_that_come_one_by_one_from_afar_may_still_fill_the_way() {
+        let limit_behind = |earlier: &[u64]| {
+            let pace = Pace::default();
+            for _ in 0..20 {
+                pace.note(vec![Sample { kind: 1, reply_bytes: 10 }], earlier, Duration::from_millis(100), Duration::from_secs(4));
+            }
+            CAPACITY / pace.load(1)
+        };
+        assert_eq!([limit_behind(&[]), limit_behind(&[2, 2, 2]), limit_behind(&[1, 1, 1])], [10, 10, 40]);
+    }
+}

@@ -108,10 +108,10 @@ impl Schedule {
             }
             let running = ready!(client.context.barrier.poll_enter(cx));
             match self.next_retry(client) {
-                None => self.begin_round(client, &Runner::new(client, running)),
+                None => self.begin_round(client, &self.runner(client, running)),
                 Some(Retry::Exclusive) => return Poll::Ready(ExclusiveRetry),
                 Some(Retry::Together(count_max)) => {
-                    let runner = Runner::new(client, running);
+                    let runner = self.runner(client, running);
                     // With no request to take along, the head may as well wait for its lock.
                     let Some(jobs) = retry::jobs(client, &runner.executor, count_max) else { return Poll::Ready(ExclusiveRetry) };
                     let unit = self.begin_unit(jobs, &runner, Manner::Retry);
@@ -206,6 +206,19 @@ impl Schedule {
             self.turns = Turns::default();
         }
         self.has_changed = true;
+    }
+
+    fn runner(&self, client: &Client, running: Running) -> Rc<Runner> {
+        let under_way = self.jobs.iter().filter(|entry| entry.unit.is_some());
+        Rc::new(Runner {
+            executor: client.executor(),
+            claim: Rc::clone(&client.claim),
+            pace: Rc::clone(client.pace()),
+            earlier_kinds: under_way.filter_map(|entry| entry.job.pace_key).collect(),
+            contention: Rc::clone(&client.context.contention),
+            _running: running,
+            _counted: client.context.load.count(ROUND_BYTES),
+        })
     }
 
     /// Begins the next round, if there is one.
@@ -333,6 +346,8 @@ struct Runner {
     executor: Executor,
     claim: Rc<Claim>,
     pace: Rc<Pace>,
+    /// What the pace calls the jobs that were under way when the round began.
+    earlier_kinds: Vec<u64>,
     contention: Rc<Contention>,
     /// Keeps keys on their shards until the round has ended.
     _running: Running,
@@ -340,17 +355,6 @@ struct Runner {
 }
 
 impl Runner {
-    fn new(client: &Client, running: Running) -> Rc<Self> {
-        Rc::new(Self {
-            executor: client.executor(),
-            claim: Rc::clone(&client.claim),
-            pace: Rc::clone(client.pace()),
-            contention: Rc::clone(&client.context.contention),
-            _running: running,
-            _counted: client.context.load.count(ROUND_BYTES),
-        })
-    }
-
     async fn run(&self, jobs: &[Rc<Job>], manner: Manner, turn: &Turn) {
         let begun = Instant::now();
         match manner {
@@ -370,7 +374,7 @@ impl Runner {
             }
         }
         let samples = jobs.iter().filter_map(|job| job.sample()).collect();
-        self.pace.note(samples, begun.elapsed(), self.executor.services.config.upstream.reply_timeout);
+        self.pace.note(samples, &self.earlier_kinds, begun.elapsed(), self.executor.services.config.upstream.reply_timeout);
     }
 }
 
