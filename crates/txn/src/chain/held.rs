@@ -35,15 +35,16 @@ pub async fn run_scripts(shards: &Shards, links: &[&Link], holder: TxnId, proto:
     let token = format!("{:016x}", fastrand::u64(..));
     let checked = checked_names(&batch, holder);
     let mut out = Vec::with_capacity(CALL_BYTES * (1 + links.len()));
-    // A cluster's replica redirects a script by itself.
-    let frames = if links.len() == 1 && target.node().role_check().is_none() {
+    let role_check = target.node().role_check();
+    let frames = if links.len() == 1 {
         write_call(&mut out, links[0], None, guard_fields(&token).packed(&checked).flag(true));
         1
     } else {
         write_multi(&mut out, links, &batch.participant, &checked, &token)
     };
     let out = Bytes::from(out);
-    let lacks_multi = frames > 1 && shards.refuse_without_multi(&batch.participant).is_err();
+    let needs_multi = frames > 1 || role_check.is_some();
+    let lacks_multi = needs_multi && shards.refuse_without_multi(&batch.participant).is_err();
     if lacks_multi || needs_own_conn(std::slice::from_ref(&out)) || overflow::limit() == OutputLimit::Tight {
         return Ok(Vec::new());
     }
@@ -51,7 +52,12 @@ pub async fn run_scripts(shards: &Shards, links: &[&Link], holder: TxnId, proto:
     let conn = target.node().chains(target.place.db, proto);
     // The guard keeps line breaks out of the reply of a proven script, so it needs no delimiter.
     let sent = call_by(&conn, frames as u32, false, |sink| {
-        conn.send(sink, 0, frames as u32, |buffer| buffer.extend_from_slice(&out));
+        let write = |buffer: &mut Vec<u8>| buffer.extend_from_slice(&out);
+        match role_check {
+            // A single script shares its MULTI with those of other clients, as a direct call does. Otherwise the opener checks the role.
+            Some(check) if frames == 1 => conn.send_in_multi(sink, 0, check, write),
+            _ => conn.send(sink, 0, frames as u32, write),
+        };
     });
     let executed = match sent.replies().await {
         Ok(Some(replies)) if frames == 1 => Attempt::Done(replies),
