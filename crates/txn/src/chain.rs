@@ -25,6 +25,7 @@ mod step;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 use tokio::time::Instant;
 use weft_metrics::Counter;
 use weft_redis::command::{is_unbounded_read, returns_data};
@@ -48,7 +49,7 @@ use crate::wait::Waits;
 
 /// What one request does at one participant.
 pub struct Link {
-    commands: Vec<Routed>,
+    commands: SmallVec<Routed, 1>,
     conditions: Vec<Condition>,
     script: Option<Arc<Guarded>>,
     writes: bool,
@@ -63,7 +64,8 @@ pub type LinkResult = Result<Vec<Bytes>, Unmet>;
 
 impl Link {
     /// `commands` with keys, which a chain [can carry](can_carry) with these `conditions`.
-    pub fn of_commands(commands: Vec<Routed>, conditions: Vec<Condition>) -> Self {
+    pub fn of_commands(commands: impl IntoIterator<Item = Routed>, conditions: Vec<Condition>) -> Self {
+        let commands = SmallVec::from_iter(commands);
         let writes = commands.iter().any(Routed::writes);
         let count = commands.iter().rposition(|command| is_unbounded_read(command.spec)).map_or(0, |last| last + 1);
         // Under a tight output limit, a server may close the connection even for replies that the script lets pass.

@@ -12,7 +12,7 @@
 //! Running together must never delay the first request. So a write does not join a first read, and a commit does not join a plain write:
 //! the first request would then wait for a paused shard or for votes that it does not need (see `Profile::demand`).
 
-use foldhash::HashMap;
+use foldhash::{HashMap, HashMapExt as _};
 use weft_settings::config::PipelineOrder;
 
 use super::components::{Components, Contents};
@@ -106,7 +106,7 @@ impl RoundPolicy {
         if !self.is_strict || !self.may_lock_ahead || !needs_locks || !running.iter().all(|request| request.profile.names_its_keys()) {
             return None;
         }
-        let mut is_written: HashMap<u64, bool> = HashMap::default();
+        let mut is_written: HashMap<u64, bool> = HashMap::with_capacity(running.len());
         for Waiting { profile, .. } in running {
             for key in &profile.keys {
                 *is_written.entry(*key).or_default() |= profile.writes;

@@ -1,6 +1,7 @@
 //! The request that runs plain commands under a [shared hold](crate::hold::shared) and releases their locks, and its answer (`held.lua`).
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 use weft_redis::command::is_plain_set;
 use weft_redis::resp::{Pieces, Proto, Value};
 use weft_routing::route::Routed;
@@ -27,11 +28,11 @@ enum Form {
 /// What one call does at one participant.
 pub(crate) struct Step<'a> {
     pub(crate) at: &'a Participant,
-    pub(crate) chains: Vec<&'a Chain>,
+    pub(crate) chains: SmallVec<&'a Chain, 2>,
     /// The keys that the chains have locked exclusively.
-    pub(crate) written: Vec<&'a [u8]>,
+    pub(crate) written: SmallVec<&'a [u8], 1>,
     /// The locks to release if all chains run.
-    pub(crate) released: Vec<&'a KeyLock>,
+    pub(crate) released: SmallVec<&'a KeyLock, 2>,
     /// The hold has no other lock there.
     pub(crate) is_last: bool,
 }

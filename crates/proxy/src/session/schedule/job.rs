@@ -52,6 +52,9 @@ pub(super) struct Job {
     proto: Proto,
 }
 
+/// The replies to the commands of a job.
+pub(super) type Replies = SmallVec<Bytes, 1>;
+
 /// How far a job is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
@@ -136,7 +139,7 @@ impl Job {
     }
 
     /// The link for its `commands` at one participant.
-    pub(super) fn link_of(&self, commands: Vec<Routed>) -> Chained<'_> {
+    pub(super) fn link_of(&self, commands: impl IntoIterator<Item = Routed>) -> Chained<'_> {
         match &self.call {
             Some(call) => Chained::Script(call),
             None => Chained::Commands(Link::of_commands(commands, self.conditions.clone())),
@@ -197,7 +200,7 @@ impl Job {
     }
 
     /// Answers it after it has run among others, where the engine counts no transaction of one participant.
-    pub(super) fn conclude(&self, result: Result<Vec<Bytes>, ExecError>, services: &Services) {
+    pub(super) fn conclude(&self, result: Result<Replies, ExecError>, services: &Services) {
         if self.is_exec && self.profile.unit_kind.place().is_some() {
             services.counts.count(match &result {
                 Ok(_) => Counter::OnePhaseCommitted,

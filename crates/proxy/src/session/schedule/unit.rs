@@ -17,7 +17,7 @@ use weft_shards::upstream::reply_room::{self, ReplyRoom as _};
 use weft_txn::chain::{self, ChainKind, Form};
 use weft_txn::{ExecError, Executed, single};
 
-use super::job::Job;
+use super::job::{Job, Replies};
 use super::share::{READ_BYTES_MAX, Share};
 use crate::clients::budget::Claim;
 use crate::errors;
@@ -133,7 +133,7 @@ impl<'a> Unit<'a> {
         {
             Ok(results) => {
                 for (job, result) in sent.iter().zip(results) {
-                    job.conclude(result.map_err(ExecError::Unmet), services);
+                    job.conclude(result.map(Replies::from).map_err(ExecError::Unmet), services);
                 }
             }
             Err(error) if error.may_be_applied() => self.fail(sent, &error),
@@ -209,7 +209,7 @@ impl<'a> Unit<'a> {
 
     /// The links of the first jobs, as many as fit in one chain.
     pub(super) fn links(&self) -> Vec<Chained<'a>> {
-        let mut chained = Vec::from_iter(self.jobs.iter().map(|job| job.link_of(job.commands().cloned().collect())));
+        let mut chained = Vec::from_iter(self.jobs.iter().map(|job| job.link_of(job.commands().cloned())));
         chained.truncate(chain::reach(chained.iter().map(Chained::link)));
         chained
     }
@@ -231,7 +231,7 @@ impl<'a> Unit<'a> {
         let next = sent.get(results.len());
         for (number, (job, result)) in sent.iter().zip(results).enumerate() {
             let result = if lost.contains(&number) { Err(notes::message_lost()) } else { result.map_err(ExecError::Unmet) };
-            job.conclude(result, services);
+            job.conclude(result.map(Replies::from), services);
         }
         if let Some((job, strayed)) = next.zip(strayed) {
             self.deliver(job, Box::pin(self.executor.run_again(strayed)).await);

@@ -17,7 +17,7 @@ use weft_redis::resp::{Pieces, Proto, elements};
 use weft_routing::route::Place;
 use weft_shards::upstream::UpstreamError;
 
-use super::table::{Ending, Release, Table};
+use super::table::{Ending, Indices, Release, Table};
 use crate::failpoint::{self, Deed, Moment};
 use crate::hold::bundles::{self, Bundling};
 use crate::hold::{give_back, renew};
@@ -50,7 +50,7 @@ pub(super) struct Run {
     pub(super) member: usize,
     pub(super) chain: Chain,
     /// The index of a lock for each of its uses.
-    pub(super) locks: Vec<usize>,
+    pub(super) locks: Indices,
     /// These uses end when it has run.
     pub(super) releases: bool,
     pub(super) answer: oneshot::Sender<Result<Vec<Bytes>, ExecError>>,

@@ -4,10 +4,14 @@ use std::collections::hash_map::Entry;
 
 use bytes::Bytes;
 use foldhash::HashMap;
+use smallvec::SmallVec;
 use weft_routing::route::Place;
 
 use crate::protocol::bundle::Taken;
 use crate::protocol::{Batch, KeyLock, LockMode, Participant};
+
+/// Indices of locks. In a cluster, most participants of a hold have one.
+pub(super) type Indices = SmallVec<usize, 2>;
 
 #[derive(Default)]
 pub(super) struct Table {
@@ -26,7 +30,7 @@ pub(super) struct Member {
     pub(super) place: Place,
     pub(super) at: Participant,
     /// The indices of its locks.
-    locks: Vec<usize>,
+    locks: Indices,
     /// How many calls in flight may release some of them.
     calls: u32,
     standing: Standing,
@@ -63,7 +67,7 @@ enum Status {
 /// The locks that one call releases at one member.
 pub(super) struct Release {
     pub(super) member: usize,
-    pub(super) locks: Vec<usize>,
+    pub(super) locks: Indices,
     /// The hold then leaves the lock set.
     pub(super) is_last: bool,
     /// The script has to look at each lock.
@@ -85,7 +89,7 @@ impl Table {
         match self.places.entry(place) {
             Entry::Occupied(known) => Some(*known.get()),
             Entry::Vacant(new) => {
-                self.members.push(Member { place, at: at()?, locks: Vec::new(), calls: 0, standing: Standing::Sure });
+                self.members.push(Member { place, at: at()?, locks: Indices::new(), calls: 0, standing: Standing::Sure });
                 Some(*new.insert(self.members.len() - 1))
             }
         }
@@ -149,7 +153,7 @@ impl Table {
     }
 
     /// Begins a call at `member` after which these `uses` are over. It releases the locks that have no other use.
-    pub(super) fn begin_call(&mut self, member: usize, mut uses: Vec<usize>) -> Release {
+    pub(super) fn begin_call(&mut self, member: usize, mut uses: Indices) -> Release {
         uses.sort_unstable();
         let is_sure = self.members[member].standing == Standing::Sure;
         let ending =
@@ -166,7 +170,7 @@ impl Table {
             if member.standing == Standing::Gone {
                 continue;
             }
-            let unused = Vec::from_iter(self.held(index).filter(|lock| self.locks[*lock].uses == 0));
+            let unused = Indices::from_iter(self.held(index).filter(|lock| self.locks[*lock].uses == 0));
             let is_over = member.calls == 0 && unused.len() == self.held(index).count();
             if is_over && member.standing == Standing::Unsure {
                 let locks = member.locks.clone();
@@ -178,7 +182,7 @@ impl Table {
         releases
     }
 
-    fn begin_release(&mut self, member: usize, locks: Vec<usize>) -> Release {
+    fn begin_release(&mut self, member: usize, locks: Indices) -> Release {
         for index in &locks {
             self.locks[*index].status = Status::Releasing;
         }

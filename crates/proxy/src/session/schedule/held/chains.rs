@@ -21,6 +21,7 @@ use super::results::Results;
 use crate::execute::Executor;
 use crate::execute::script::chain::Chained;
 use crate::session::pace::REPLY_BYTES_MAX;
+use crate::session::schedule::job::Replies;
 use crate::session::schedule::share::Share;
 
 /// Runs chains under their locks.
@@ -83,7 +84,7 @@ impl Chains<'_> {
         for claimed @ (chain, _) in chains {
             match replies.next().flatten() {
                 Some(reply) => {
-                    self.results.note(&chain.portions[0], Ok(vec![reply]));
+                    self.results.note(&chain.portions[0], Ok([reply].into()));
                     self.end(claimed);
                 }
                 None => left_out.push(self.run_rest(claimed, 0)),
@@ -141,7 +142,7 @@ impl Chains<'_> {
                 Ok(ran) => {
                     for (result, messages) in ran.results.into_iter().zip(ran.messages) {
                         self.results.note_messages(&chain.portions[next], messages);
-                        self.results.note(&chain.portions[next], result.map_err(ExecError::Unmet));
+                        self.results.note(&chain.portions[next], result.map(Replies::from).map_err(ExecError::Unmet));
                         next += 1;
                     }
                     // The script used a key that the analysis had not predicted.

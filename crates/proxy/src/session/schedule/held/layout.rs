@@ -65,12 +65,11 @@ impl<'a> Layout<'a> {
                 layout.chains[index].links.push(link);
                 layout.chains[index].portions.push(portion);
             };
-            match (job.profile.unit_kind.place(), &job.call) {
-                (Some(place), Some(call)) => push(place, Chained::Script(call), whole),
-                (Some(place), None) => push(place, job.link_of(job.commands().cloned().collect()), whole),
-                (None, _) => {
+            match job.profile.unit_kind.place() {
+                Some(place) => push(place, job.link_of(job.commands().cloned()), whole),
+                None => {
                     for (place, part) in part::divide(job.commands().cloned().collect()) {
-                        let (positions, commands) = part.commands.into_iter().unzip();
+                        let (positions, commands): (_, Vec<_>) = part.commands.into_iter().unzip();
                         push(place, job.link_of(commands), Portion { job: number, positions });
                     }
                 }

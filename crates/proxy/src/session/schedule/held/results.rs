@@ -15,7 +15,7 @@ use weft_txn::{ExecError, combine_writes};
 
 use crate::execute::{Executor, notes};
 use crate::session::pace::REPLY_BYTES_MAX;
-use crate::session::schedule::job::Job;
+use crate::session::schedule::job::{Job, Replies};
 use crate::session::schedule::share::Share;
 use crate::session::schedule::turn::Turn;
 
@@ -36,7 +36,7 @@ pub(super) struct Results<'a> {
 
 #[derive(Default)]
 struct Gathered {
-    replies: Vec<Bytes>,
+    replies: Replies,
     /// How many commands the job has.
     count: usize,
     /// How many commands have neither a reply nor an error.
@@ -49,11 +49,11 @@ struct Gathered {
 }
 
 impl Gathered {
-    fn into_result(self) -> Result<Vec<Bytes>, ExecError> {
+    fn into_result(self) -> Result<Replies, ExecError> {
         match self.error {
             Some(error) if self.may_have_written => Err(error.after_partial_write()),
             Some(error) => Err(error),
-            None if self.is_split_write => combine_writes(self.replies.into_iter().map(Ok).collect()),
+            None if self.is_split_write => combine_writes(self.replies.into_iter().map(Ok).collect()).map(Replies::from),
             None => Ok(self.replies),
         }
     }
@@ -103,7 +103,7 @@ impl<'a> Results<'a> {
         output
     }
 
-    pub(super) fn note(&self, portion: &Portion, result: Result<Vec<Bytes>, ExecError>) {
+    pub(super) fn note(&self, portion: &Portion, result: Result<Replies, ExecError>) {
         let writes = self.jobs[portion.job].profile.writes;
         let gathered = &mut self.gathered.borrow_mut()[portion.job];
         gathered.is_split_write = writes && portion.positions.len() < gathered.count;
