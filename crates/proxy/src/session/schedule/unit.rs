@@ -17,7 +17,7 @@ use weft_shards::upstream::reply_room::{self, ReplyRoom as _};
 use weft_txn::chain::{self, ChainKind, Form};
 use weft_txn::{ExecError, Executed, single};
 
-use super::job::Job;
+use super::job::{Job, Replies};
 use super::share::{READ_BYTES_MAX, Share};
 use crate::clients::budget::Claim;
 use crate::errors;
@@ -77,8 +77,8 @@ impl<'a> Unit<'a> {
         match self.jobs[0].profile.unit_kind {
             UnitKind::Message => Box::pin(self.publish()).await,
             UnitKind::Copies if is_shared => Box::pin(self.compute()).await,
-            _ if self.jobs.iter().any(|job| job.call.is_some()) => Box::pin(self.chain()).await,
-            UnitKind::Chained(_) if is_shared && self.needs_chain() => Box::pin(self.chain()).await,
+            _ if self.jobs.iter().any(|job| job.call.is_some()) => Box::pin(self.chain(ChainKind::Pipeline)).await,
+            UnitKind::Chained(_) if is_shared && self.needs_chain() => Box::pin(self.chain(ChainKind::Pipeline)).await,
             // The unit does not wait for a lock, because then each job would wait for the keys of the others.
             UnitKind::Chained(_) | UnitKind::Native(_) if is_shared && !needs_replicas && self.has_healthy_shards() => {
                 self.try_once().await
@@ -133,7 +133,7 @@ impl<'a> Unit<'a> {
         {
             Ok(results) => {
                 for (job, result) in sent.iter().zip(results) {
-                    job.conclude(result.map_err(ExecError::Unmet), services);
+                    job.conclude(result.map(Replies::from).map_err(ExecError::Unmet), services);
                 }
             }
             Err(error) if error.may_be_applied() => self.fail(sent, &error),
@@ -209,31 +209,29 @@ impl<'a> Unit<'a> {
 
     /// The links of the first jobs, as many as fit in one chain.
     pub(super) fn links(&self) -> Vec<Chained<'a>> {
-        let mut chained = Vec::from_iter(self.jobs.iter().map(|job| job.link_of(job.commands().cloned().collect())));
+        let mut chained = Vec::from_iter(self.jobs.iter().map(|job| job.link_of(job.commands().cloned())));
         chained.truncate(chain::reach(chained.iter().map(Chained::link)));
         chained
     }
 
     /// Sends one chain. The jobs that it does not reach wait again.
-    async fn chain(&self) {
+    pub(super) async fn chain(&self, kind: ChainKind) {
         let services = &self.executor.services;
         let chained = self.links();
         let mut sent = &self.jobs[..chained.len()];
-        let Ran { results, messages, strayed } = match services
-            .blocking
-            .writing(&mut sent, async |_| self.executor.advance(&chained, ChainKind::Pipeline, Form::Digest).await)
-            .await
-        {
-            Ok(ran) => ran,
-            // No chain runs on a full server, but the script alone may.
-            Err(ExecError::Refused(_)) => return mark_exclusive(sent),
-            Err(error) => return self.fail(sent, &error),
-        };
+        let Ran { results, messages, strayed } =
+            match services.blocking.writing(&mut sent, async |_| self.executor.advance(&chained, kind, Form::Digest).await).await {
+                Ok(ran) => ran,
+                Err(error) if kind.follows() && !error.may_be_applied() => return,
+                // No chain runs on a full server, but the script alone may.
+                Err(ExecError::Refused(_)) => return mark_exclusive(sent),
+                Err(error) => return self.fail(sent, &error),
+            };
         let lost = self.executor.pass_on(notes::numbered(messages)).await;
         let next = sent.get(results.len());
         for (number, (job, result)) in sent.iter().zip(results).enumerate() {
             let result = if lost.contains(&number) { Err(notes::message_lost()) } else { result.map_err(ExecError::Unmet) };
-            job.conclude(result, services);
+            job.conclude(result.map(Replies::from), services);
         }
         if let Some((job, strayed)) = next.zip(strayed) {
             self.deliver(job, Box::pin(self.executor.run_again(strayed)).await);
