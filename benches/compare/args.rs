@@ -41,7 +41,9 @@ pub(crate) enum Job {
     /// The same clients through 1 and 16 wefts, beside a plain server and as many peers.
     Sidecars(SidecarsArgs),
     /// One connection with 64 requests in flight, 1 ms from the servers; and the same requests from 48 clients.
-    OneConnection(OneConnectionArgs),
+    OneConnection(PipelineArgs),
+    /// What it costs that pipelines keep their order.
+    Order(PipelineArgs),
     /// The capacity of 2 to 8 shards, as a multiple of one server's.
     Capacity(CapacityArgs),
     /// What many wefts without clients cost the shards, and how they start and return together.
@@ -163,10 +165,10 @@ pub(crate) struct SidecarsArgs {
     pub(crate) out: Option<PathBuf>,
 }
 
-/// Options of `one-connection`.
+/// Options of `one-connection` and `order`.
 #[derive(clap::Args, Debug)]
 #[command(mut_arg("seconds", |seconds| seconds.default_value("2")))]
-pub(crate) struct OneConnectionArgs {
+pub(crate) struct PipelineArgs {
     #[command(flatten)]
     pub(crate) window: Window,
     /// Where the figures go.

@@ -92,6 +92,9 @@ impl Placement {
         if draw == Draw::SameShard && !self.in_one_slot.is_empty() {
             return self.in_one_slot[random.below(self.in_one_slot.len())];
         }
+        if draw == Draw::Popular {
+            return [self.popular(random), self.popular(random)];
+        }
         // One server plays both shards, so that the same program runs there.
         let (one, other) =
             self.shards.get(1).map_or_else(|| self.shards[0].split_at(self.shards[0].len() / 2), |other| (&self.shards[0], other));
@@ -100,7 +103,7 @@ impl Placement {
             Draw::HotPair => return [one[0], other[0]],
             Draw::HotKey => return [one[0], among(other, usize::MAX)],
             Draw::FewKeys => return [among(one, FEW_KEYS / 2), among(other, FEW_KEYS / 2)],
-            Draw::OneServer | Draw::SameShard | Draw::TwoShards | Draw::Apart(_) => {}
+            Draw::OneServer | Draw::SameShard | Draw::TwoShards | Draw::Popular | Draw::Apart(_) => {}
         }
         let (first, shards) = (random.below(self.shards.len()), self.shards.len());
         let second = if draw == Draw::TwoShards && shards > 1 { (first + 1 + random.below(shards - 1)) % shards } else { first };
@@ -109,6 +112,14 @@ impl Placement {
         // Within one shard, a step of at least one selects another key.
         let step = 1 + random.below(theirs.len() - 1);
         [ours[place], theirs[(place + step) % theirs.len()]]
+    }
+
+    /// A key whose rank is uniform on a logarithmic scale. The ranks take turns at the shards.
+    fn popular(&self, random: &mut Random) -> u32 {
+        let keys: usize = self.shards.iter().map(Vec::len).sum();
+        let rank = (keys as f64).powf(random.fraction()) as usize - 1;
+        let shard = &self.shards[rank % self.shards.len()];
+        shard[rank / self.shards.len() % shard.len()]
     }
 
     /// Deals consecutive keys to each of `shards` shards in turn. They start at a random place in this connection's part of each shard.

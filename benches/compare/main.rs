@@ -29,7 +29,8 @@
 //! This program does more jobs. [`sweep`] shows how each target does as one thing grows. [`scale`] measures single commands that are
 //! a hundred times as large as usual. [`cost`] counts instructions instead of time. [`ways`] measures what each
 //! optimization gains, and [`replicas`] what the wait for replicas costs. [`idle`] measures many wefts without clients,
-//! and [`sidecars`] 16 wefts with a few clients each. [`sidecars::one_connection`] measures one client with many requests in flight.
+//! and [`sidecars`] 16 wefts with a few clients each. [`sidecars::one_connection`] measures one client with many requests in flight,
+//! and [`sidecars::order`] the price of their order.
 //! [`sidecars::capacity`] shows when sharding pays.
 //!
 //! The bench tests whether a target supports a workload instead of assuming it ([`probe`]). A complete run writes the figures that the
@@ -95,6 +96,7 @@ fn main() -> anyhow::Result<ExitCode> {
         Some(Job::Ways(args)) => ways::run(args).map(|()| ExitCode::SUCCESS),
         Some(Job::Sidecars(args)) => sidecars::run(args),
         Some(Job::OneConnection(args)) => sidecars::one_connection::run(args),
+        Some(Job::Order(args)) => sidecars::order::run(args).map(|()| ExitCode::SUCCESS),
         Some(Job::Capacity(args)) => sidecars::capacity::run(args).map(|()| ExitCode::SUCCESS),
         Some(Job::Idle(args)) => idle::run(args),
         Some(Job::Cost(args)) => cost::run(args),

@@ -22,6 +22,8 @@ pub(crate) enum Step {
     /// The two halves of a transfer, inside MULTI. Their keys must be absent or hold numbers.
     DecrBy(usize),
     IncrBy(usize),
+    /// INCR of the one counter of all clients.
+    Count,
     /// Commands of several keys. Their number says how many.
     MGet(usize),
     MSet(usize),
@@ -69,6 +71,8 @@ pub(crate) enum Draw {
     HotPair,
     /// Two keys on two shards, out of 200.
     FewKeys,
+    /// Any keys, by Zipf's law: the tenth most popular one is drawn a tenth as often as the first.
+    Popular,
     /// Any number of keys, dealt to this many shards in turn. They come from this connection's own part of the keyspace.
     Apart(usize),
 }
@@ -84,7 +88,9 @@ impl Operation {
         let keys = self.hops.iter().flatten().map(|step| match step {
             Step::Get(key) | Step::QueuedGet(key) | Step::Set(key) | Step::DecrBy(key) | Step::IncrBy(key) | Step::EvalSha(key) => key + 1,
             Step::MGet(count) | Step::MSet(count) => *count,
-            Step::Eval | Step::AddJob | Step::StampJob | Step::WatchBoth | Step::Multi | Step::Exec | Step::ExecIfCovered => 0,
+            Step::Count | Step::Eval | Step::AddJob | Step::StampJob | Step::WatchBoth | Step::Multi | Step::Exec | Step::ExecIfCovered => {
+                0
+            }
         });
         keys.max().unwrap_or(0).max(2)
     }
@@ -94,7 +100,7 @@ impl Operation {
         self.hops.iter().flatten().flat_map(|step| match step {
             Step::Set(key) => *key..key + 1,
             Step::MSet(count) => 0..*count,
-            Step::QueuedGet(_) | Step::MGet(_) | Step::Eval | Step::AddJob | Step::StampJob | Step::EvalSha(_) => 0..0,
+            Step::QueuedGet(_) | Step::MGet(_) | Step::Count | Step::Eval | Step::AddJob | Step::StampJob | Step::EvalSha(_) => 0..0,
             Step::Get(_) | Step::DecrBy(_) | Step::IncrBy(_) | Step::WatchBoth | Step::Multi | Step::Exec | Step::ExecIfCovered => 0..0,
         })
     }

@@ -66,10 +66,11 @@ fn command_name(step: Step) -> &'static str {
         Step::MGet(_) => "MGET",
         Step::MSet(_) => "MSET",
         Step::Eval => "EVAL",
-        Step::EvalSha(_) | Step::AddJob => "EVALSHA",
+        Step::EvalSha(_) | Step::AddJob | Step::StampJob => "EVALSHA",
         Step::WatchBoth => "WATCH",
         Step::Multi => "MULTI",
         Step::Exec => "EXEC",
+        Step::Count => "INCR",
         Step::ExecIfCovered => "EXEC with conditions",
     }
 }

@@ -11,6 +11,7 @@
 
 pub(crate) mod capacity;
 pub(crate) mod one_connection;
+pub(crate) mod order;
 mod site;
 mod work;
 

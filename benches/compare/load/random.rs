@@ -14,6 +14,12 @@ impl Random {
         ((u128::from(self.next()) * bound as u128) >> 64) as usize
     }
 
+    /// A number above 0, and up to 1.
+    pub(crate) fn fraction(&mut self) -> f64 {
+        const STEPS: usize = 1 << 24;
+        (self.below(STEPS) + 1) as f64 / STEPS as f64
+    }
+
     fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;

@@ -91,6 +91,7 @@ impl Hop {
             Step::Set(index) => (&[Argument::Bytes(b"SET"), key(index), Argument::Bytes(value)], Expected::Status),
             Step::DecrBy(index) => (&[Argument::Bytes(b"DECRBY"), key(index), Argument::Bytes(b"1")], Expected::Status),
             Step::IncrBy(index) => (&[Argument::Bytes(b"INCRBY"), key(index), Argument::Bytes(b"1")], Expected::Status),
+            Step::Count => (&[Argument::Bytes(b"INCR"), Argument::Bytes(b"counter")], Expected::Number),
             Step::MGet(count) => (&several(b"MGET", count, false), Expected::Values),
             Step::MSet(count) => (&several(b"MSET", count, true), Expected::Status),
             Step::Eval => (&[Argument::Bytes(b"EVAL"), Argument::Bytes(TRANSFER), Argument::Bytes(b"2"), key(A), key(B)], Expected::Number),

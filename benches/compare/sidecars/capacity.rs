@@ -39,7 +39,7 @@ pub(crate) fn run(args: &CapacityArgs) -> Result<()> {
     println!("transfers  wefts  shards  capacity (lowest to highest)");
     let mut rows = Vec::new();
     for count in SHARD_COUNTS {
-        let shards = Shards::start_with_count(Kind::Static, count, false)?;
+        let shards = Shards::start_with_count(Kind::Static, count, None)?;
         for (wefts, _) in DEPLOYMENTS {
             rows.extend(measure(&server, &shards, wefts, &args.window)?);
         }

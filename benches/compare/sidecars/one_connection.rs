@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use super::site::{Kind, Shards};
 use super::work::{KEYS, Work};
-use crate::args::{OneConnectionArgs, Window};
+use crate::args::{PipelineArgs, Window};
 use crate::client::Client;
 use crate::load::script::LIMITER;
 use crate::machine::Machine;
@@ -23,7 +23,7 @@ use crate::stats::Spread;
 use crate::target::Target;
 
 /// Measures, and writes the figures. The exit code says whether every cell has some.
-pub(crate) fn run(args: &OneConnectionArgs) -> Result<ExitCode> {
+pub(crate) fn run(args: &PipelineArgs) -> Result<ExitCode> {
     let machine = Machine::look(&COLUMNS.map(|(target, _)| target));
     let mut rows = Vec::new();
     for is_pipelined in [true, false] {
@@ -53,7 +53,7 @@ struct Row {
 }
 
 /// A target, and its `pipeline_order` if it has that setting.
-type Column = (Target, Option<&'static str>);
+pub(super) type Column = (Target, Option<&'static str>);
 
 /// Whether a column has a figure for `work`. Without a pipeline, only the README's columns do.
 fn is_measured((target, order): Column, work: &Work, is_pipelined: bool) -> bool {
@@ -87,18 +87,20 @@ fn measure(title: &'static str, is_pipelined: bool, columns: &[Column], window: 
     rows
 }
 
-fn deploy(shards: &Shards, (target, order): Column) -> Result<Vec<Server>> {
+/// Starts so many proxies of `column`, and loads the script.
+pub(super) fn deploy(shards: &Shards, (target, order): Column, count: usize) -> Result<Vec<Server>> {
     let settings = order.map(|order| format!("pipeline_order: {order}\n")).unwrap_or_default();
-    shards.deploy(&settings, target, usize::from(target != Target::Direct))
+    let proxies = shards.deploy(&settings, target, count)?;
+    // twemproxy passes no SCRIPT LOAD on, and weft must know the script's text.
+    let is_weft = [Target::Earlier, Target::WeftStrict].contains(&target);
+    let loaders = if is_weft { vec![Client::connect(proxies[0].address())?] } else { shards.connect()? };
+    loaders.into_iter().try_for_each(|mut client| client.call(&["SCRIPT", "LOAD", LIMITER]).map(drop))?;
+    Ok(proxies)
 }
 
 /// The requests in a second of one window.
 fn rate(work: &Work, shards: &Shards, column: Column, window: &Window) -> Result<f64> {
-    let proxies = deploy(shards, column)?;
-    // twemproxy passes no SCRIPT LOAD on, and weft must know the script's text.
-    let is_weft = [Target::Earlier, Target::WeftStrict].contains(&column.0);
-    let loaders = if is_weft { vec![Client::connect(proxies[0].address())?] } else { shards.connect()? };
-    loaders.into_iter().try_for_each(|mut client| client.call(&["SCRIPT", "LOAD", LIMITER]).map(drop))?;
+    let proxies = deploy(shards, column, usize::from(column.0 != Target::Direct))?;
     let sample = shards.load(work, &proxies, window)?;
     // To the generator, a whole pipeline of the mixture is one operation.
     let requests = if work.name == "mixture" { IN_FLIGHT } else { 1 };

@@ -68,19 +68,25 @@ impl Shards {
     }
 
     pub(super) fn start(kind: Kind, is_distant: bool) -> Result<Self> {
-        let count = if kind == Kind::Server { 1 } else { USUAL_SHARDS };
-        Self::start_with_count(kind, count, is_distant)
+        Self::start_behind(kind, is_distant.then_some(relay::DELAY))
     }
 
-    pub(super) fn start_with_count(kind: Kind, count: usize, is_distant: bool) -> Result<Self> {
+    /// Starts servers whose round trip is longer by `distance`.
+    pub(super) fn start_behind(kind: Kind, distance: Option<Duration>) -> Result<Self> {
+        let count = if kind == Kind::Server { 1 } else { USUAL_SHARDS };
+        Self::start_with_count(kind, count, distance)
+    }
+
+    pub(super) fn start_with_count(kind: Kind, count: usize, distance: Option<Duration>) -> Result<Self> {
         let directory = tempfile::Builder::new().prefix("weft-bench").tempdir()?;
         let addresses: Vec<SocketAddr> = (0..count).map(|_| free_address()).collect();
         let servers = fleet::start_servers(&addresses, kind == Kind::Cluster, directory.path())?;
-        let announced = addresses.iter().copied().map(if is_distant { relay::start } else { Ok }).collect::<io::Result<Vec<_>>>()?;
+        let announce = |address: &SocketAddr| distance.map_or(Ok(*address), |delay| relay::start_with_delay(*address, delay));
+        let announced = addresses.iter().map(announce).collect::<io::Result<Vec<_>>>()?;
         if kind == Kind::Cluster {
             cluster::form(&addresses, &announced)?;
         }
-        Ok(Self { kind, is_distant, servers, announced, directory })
+        Ok(Self { kind, is_distant: distance.is_some(), servers, announced, directory })
     }
 
     pub(super) fn count(&self) -> usize {

@@ -1,4 +1,4 @@
-//! A network that takes time: a relay on the loopback that delays each request by a millisecond. It runs until the bench ends.
+//! A network that takes time: a relay on the loopback that delays each request. It runs until the bench ends.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -8,16 +8,20 @@ use std::time::{Duration, Instant};
 
 use crate::process::free_address;
 
-/// Starts a relay to `server`, and returns its address.
+/// Starts a relay to `server` that adds a millisecond, and returns its address.
 pub(crate) fn start(server: SocketAddr) -> io::Result<SocketAddr> {
+    start_with_delay(server, DELAY)
+}
+
+pub(crate) fn start_with_delay(server: SocketAddr, delay: Duration) -> io::Result<SocketAddr> {
     let listener = TcpListener::bind(free_address())?;
     let address = listener.local_addr()?;
     // A connection that cannot be relayed is closed, which fails the window.
-    thread::spawn(move || listener.incoming().flatten().for_each(|client| drop(relay(client, server))));
+    thread::spawn(move || listener.incoming().flatten().for_each(|client| drop(relay(client, server, delay))));
     Ok(address)
 }
 
-fn relay(mut client: TcpStream, server: SocketAddr) -> io::Result<()> {
+fn relay(mut client: TcpStream, server: SocketAddr, delay: Duration) -> io::Result<()> {
     let mut server = TcpStream::connect(server)?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
@@ -26,7 +30,7 @@ fn relay(mut client: TcpStream, server: SocketAddr) -> io::Result<()> {
     thread::spawn(move || {
         let mut chunk = [0; 16 * 1024];
         while let Ok(count @ 1..) = from_client.read(&mut chunk)
-            && under_way.send((Instant::now() + DELAY, chunk[..count].to_vec())).is_ok()
+            && under_way.send((Instant::now() + delay, chunk[..count].to_vec())).is_ok()
         {}
     });
     thread::spawn(move || {
@@ -40,5 +44,5 @@ fn relay(mut client: TcpStream, server: SocketAddr) -> io::Result<()> {
     Ok(())
 }
 
-const DELAY: Duration = Duration::from_millis(1);
+pub(crate) const DELAY: Duration = Duration::from_millis(1);
 const CHUNKS_MAX: usize = 1024;
