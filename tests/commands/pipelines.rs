@@ -188,6 +188,22 @@ fn requests_of_each_kind_share_their_round_trips() {
 }
 
 #[test]
+fn scripts_share_their_round_trips_whatever_words_their_comments_and_values_have() {
+    let shards = Shards::start(Mode::Static, Flavor::main(), 3);
+    let weft = setup(&shards, "all").start();
+    let mut client = weft.client();
+    let mut shard = shards.servers()[shards.shard_of("post")].client();
+    for script in ["return(redis.call('SET',KEYS[1],'draft'))--establish", "return(redis.call('SET',KEYS[1],'published'))"] {
+        // The first pipelines load scripts and open connections, and chores of weft's own may fall into any.
+        eventually(PATIENCE, script, || {
+            let before = statistic(&mut shard, "total_writes_processed");
+            assert_eq!(pipeline(&mut client, vec![format!("EVAL {script} 1 post"); 96]), vec![Reply::ok(); 96]);
+            statistic(&mut shard, "total_writes_processed") - before < 64
+        });
+    }
+}
+
+#[test]
 fn a_script_of_one_key_needs_no_watch_and_no_lock() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::main(), 3);

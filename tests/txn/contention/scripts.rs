@@ -400,8 +400,8 @@ fn a_group_in_which_every_tenth_call_is_slow_runs_twice_and_then_its_calls_run_a
         let replies = sale.all_at_once(&mut requests);
         assert_eq!(BTreeSet::from_iter(replies.iter().map(number)), (6..6 + buyers as i64).collect());
         let runs: usize = sale.shards.servers().iter().map(|server| server.calls("getbit")).sum();
-        // Two groups of up to 64 calls fail.
-        assert!(runs <= buyers + 2 * 64, "{runs} runs of {buyers} calls");
+        // Two groups of up to 64 calls fail. A third may have taken the latch before the second has reported that.
+        assert!(runs <= buyers + 3 * buyers.min(64), "{runs} runs of {buyers} calls");
         assert_eq!(sale.usage(COUNT, "ungrouped-reason"), "its calls take too long".into());
         assert_eq!(sale.usage(COUNT, "runs"), Reply::Integer(runs as i64));
         must_have_no_locks(&sale.shards);
