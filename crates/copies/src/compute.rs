@@ -45,7 +45,7 @@ impl Computations {
     ) -> Result<(Executed, Vec<(usize, Message)>), ExecError> {
         let start = Instant::now();
         let mut steps = Steps::of(commands, search)?;
-        if steps.search.is_for_scripts {
+        if steps.search.is_for_scripts() {
             steps.spare_copies(watch.as_ref(), self.shards.abilities().evicts);
         }
         let (mut holds, mut tries, mut rounds) = (watch.is_some() || steps.write() || steps.search.needs_locks(), 0, 0);
@@ -103,7 +103,7 @@ impl Computations {
         keys.extend(steps.as_sent.iter().flat_map(AsSent::locked_keys));
         let checked = steps.search.conditions.iter().map(|condition| (condition.place, condition.key.clone(), false));
         keys.extend(watched.chain(checked));
-        let group = steps.search.is_group.then_some(job.commands);
+        let group = steps.search.is_group().then_some(job.commands);
         let holding = Box::pin(Hold::of_more_keys(&self.engine.waits, steps.search.hold.take(), keys));
         let hold = group::unless_outage(group, &self.shards, holding).await??;
         let _permit = self.begin_round().await?;
@@ -125,7 +125,7 @@ impl Computations {
         mut items: Vec<Item>,
         (watch, exec_start): (&mut Option<Watch>, Option<ExecStart>),
     ) -> Round<Executed> {
-        let group = steps.search.is_group.then_some(job.commands);
+        let group = steps.search.is_group().then_some(job.commands);
         hold.conditions.clone_from(&steps.search.conditions);
         let computing = Box::pin(self.compute_under(&mut hold, steps, job, &mut items));
         let (staged, mut replies) = match group::unless_outage(group, &self.shards, computing).await? {
@@ -153,7 +153,7 @@ impl Computations {
             }
             Some(Executed::WatchBroken) => Ok(Executed::WatchBroken),
             Some(Executed::Replies(applied)) => {
-                if steps.search.is_group && commits {
+                if steps.search.is_group() && commits {
                     // The coordinator has counted one of them.
                     self.shards.counts.add(Counter::TwoPhaseCommitted, steps.search.writers.saturating_sub(1) as u64);
                 }
@@ -174,7 +174,7 @@ impl Computations {
 
     /// Returns the commands that apply the result to the keys that `hold` holds, and the replies to those of `job`.
     async fn compute_under(&self, hold: &mut Hold, steps: &mut Steps<'_>, job: Job<'_>, items: &mut [Item]) -> Round<(Staged, Vec<Bytes>)> {
-        let is_group = steps.search.is_group;
+        let is_group = steps.search.is_group();
         let may_replay = self.may_replay(steps.search, job);
         let asking =
             async { if is_group || may_replay { Box::pin(Heard::ask(&self.shards, job.commands)).await } else { Heard::default() } };
@@ -198,7 +198,7 @@ impl Computations {
         self.refuse_eviction(steps.search, changes.iter().map(|change| (change.item.place, change.staged_bytes()))).await?;
         self.try_out(&mut changes, &worked).await?;
         self.make_room(steps, changes.iter().flat_map(|change| &change.after).map(Image::bytes))?;
-        let keeps_order = is_group || steps.search.is_for_scripts || !replay.keys.is_empty();
+        let keeps_order = is_group || steps.search.is_for_scripts() || !replay.keys.is_empty();
         let staged = written::stage(job.commands, changes, &steps.as_sent, replay, keeps_order).await?;
         Ok((staged, replies))
     }

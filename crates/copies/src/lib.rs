@@ -60,4 +60,4 @@ pub use self::command::{CrossShardCommand, ScriptOnCopies};
 pub use self::computations::Computations;
 pub use self::group::share_keys;
 pub use self::profile::Profile;
-pub use self::search::{Lacking, Search};
+pub use self::search::{Lacking, Mode, Search};

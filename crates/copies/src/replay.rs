@@ -94,7 +94,7 @@ impl Computations {
             return false;
         }
         let places = job.commands.iter().flat_map(CrossShardCommand::places);
-        search.is_for_scripts || self.shards.abilities().may_notify || !route::are_several(places)
+        search.is_for_scripts() || self.shards.abilities().may_notify || !route::are_several(places)
     }
 
     /// The writes that commit as they were called, of the run of `job` on `items` that has `worked`.
@@ -116,7 +116,7 @@ impl Computations {
             return Ok(Replay::default());
         }
         let Some((began_ms, now_ms)) = worked.began_ms.zip(worked.now_ms) else { return Ok(Replay::default()) };
-        if !search.is_group && worked.has_cut_notes() && !replace(&mut search.notes_all_writes, true) {
+        if !search.is_group() && worked.has_cut_notes() && !replace(&mut search.notes_all_writes, true) {
             return Err(Setback::More);
         }
         // The notes and the values are in memory once already.

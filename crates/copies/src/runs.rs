@@ -52,7 +52,7 @@ impl Computations {
             let run =
                 Run { commands: job.commands, proto: job.proto, worked: last.as_ref(), looks, is_current, misses: search.misses, soon_ms };
             let review = partial_copy::review(run, items, &mut search.wants).await?;
-            if search.is_group {
+            if search.is_group() {
                 group::refuse_large(search, job.commands, items, &review)?;
             }
             // This comes before any other round, whose first fetch would not know the sizes.
@@ -99,11 +99,11 @@ impl Computations {
                 sent: &self.sent,
                 needs_texts: false,
                 // No server would kill a script after its note of a used key.
-                sure: if notes_use || has_partial_copies || search.is_group { 0 } else { sure },
-                meters_straight_lines: has_partial_copies || !search.is_group,
-                steps_max: if search.is_group { group::STEPS_MAX } else { STEPS[(search.stops as usize).min(STEPS.len() - 1)] },
+                sure: if notes_use || has_partial_copies || search.is_group() { 0 } else { sure },
+                meters_straight_lines: has_partial_copies || !search.is_group(),
+                steps_max: if search.is_group() { group::STEPS_MAX } else { STEPS[(search.stops as usize).min(STEPS.len() - 1)] },
                 notes_use,
-                is_group: search.is_group,
+                is_group: search.is_group(),
                 is_timed: hold.is_some() && self.may_replay(search, job),
                 noted_bytes_max: search.notes_all_writes.then_some(self.noted_bytes_max),
                 limits: search.limits(job.commands, items),
@@ -130,7 +130,7 @@ impl Computations {
                 // The next round finds the key expired, or computes at another compute shard.
                 return Err(Setback::Again);
             }
-            if search.is_group {
+            if search.is_group() {
                 group::refuse_unfinished(search, &worked)?;
             }
             search.learn(job.commands, items, &worked);

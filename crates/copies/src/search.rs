@@ -46,23 +46,14 @@ pub struct Search {
     pub conditions: Vec<Condition>,
     /// The places of the keys that their client watches.
     pub watched: Vec<Place>,
-    /// The commands are those of one EXEC. Otherwise each is a request of its own.
-    pub is_exec: bool,
-    /// That EXEC runs on copies only for the sake of its scripts. Its other commands avoid copies if they can (`as_sent.rs`), and heavy
-    /// copies must not make a shard evict keys.
-    pub(super) is_for_scripts: bool,
+    /// What the commands are to each other.
+    pub mode: Mode,
     /// A run has written more than it has noted, and subscribers should hear of each write (`replay.rs`).
     pub(super) notes_all_writes: bool,
     /// How many of its commands have avoided copies in the last round.
     pub(super) as_sent: usize,
     /// A key that it has copied may expire before commit, so none of its commands can avoid copies.
     pub(super) has_expiring_copies: bool,
-    /// The commands are the scripts of a group (`group.rs`).
-    pub is_group: bool,
-    /// Several calls of that group come from one pipeline.
-    pub has_pipeline: bool,
-    /// The commands may [join a group](Ungrouped), or another one, if they find a key that others wait for.
-    pub may_group: bool,
     /// After an error of a group: the index of each script that has to leave it, because it is slow.
     pub unfit: Vec<usize>,
     /// After an error of a group: why it has too many calls.
@@ -87,6 +78,27 @@ pub struct Search {
     pub lacking: Vec<(usize, Lacking)>,
 }
 
+/// What the commands of a computation are to each other.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Mode {
+    /// There is only one.
+    #[default]
+    Alone,
+    /// The same, but it may [join a group](Ungrouped) if it finds a key that others wait for.
+    MayJoin,
+    /// They are the scripts of a group (`group.rs`), and each is a request of its own. They may join another group in the same way.
+    Group {
+        /// Several of them come from one pipeline.
+        has_pipeline: bool,
+    },
+    /// They are those of one EXEC.
+    Exec {
+        /// It runs on copies only for the sake of its scripts. Its other commands avoid copies if they can (`as_sent.rs`), and heavy copies
+        /// must not make a shard evict keys.
+        is_for_scripts: bool,
+    },
+}
+
 /// What a script needs before it runs again.
 pub struct Lacking {
     /// The keys that it has used, and does not have among its own.
@@ -109,7 +121,26 @@ type Change = (Option<Image>, Option<i64>, Option<Option<Image>>);
 impl Search {
     /// For the commands of an EXEC, which run only if `conditions` hold.
     pub fn on(conditions: Vec<Condition>, is_for_scripts: bool) -> Self {
-        Self { conditions, is_exec: true, is_for_scripts, ..Self::default() }
+        Self { conditions, mode: Mode::Exec { is_for_scripts }, ..Self::default() }
+    }
+
+    /// Whether the commands are those of one EXEC.
+    pub fn is_exec(&self) -> bool {
+        matches!(self.mode, Mode::Exec { .. })
+    }
+
+    /// Whether they are the scripts of a group.
+    pub fn is_group(&self) -> bool {
+        matches!(self.mode, Mode::Group { .. })
+    }
+
+    /// Whether they may join a group, or another one.
+    pub fn may_group(&self) -> bool {
+        self.is_group() || self.mode == Mode::MayJoin
+    }
+
+    pub(super) fn is_for_scripts(&self) -> bool {
+        self.mode == Mode::Exec { is_for_scripts: true }
     }
 
     /// Lets the first round use `hold`, which has the keys of the commands.
@@ -134,7 +165,7 @@ impl Search {
     /// Lets the next rounds fetch only what their runs lack. Returns false if they have done so already.
     pub(super) fn fetch_less(&mut self) -> bool {
         self.guessed = None;
-        !self.is_group && self.needs.drop_expectations()
+        !self.is_group() && self.needs.drop_expectations()
     }
 
     /// Whether even commands that only read take locks now. Values that change between snapshots may lead each run to other keys.
@@ -152,7 +183,7 @@ impl Search {
         let reads_kept = READS_KEPT_MIN.max(GROWTH * items.len());
         let may_stop_early = commands.iter().any(|command| command.plan().is_some_and(|plan| plan.may_stop_early));
         // The calls of a group do not share the setting. Each is known to stay within it.
-        let spent = if self.is_group { 0 } else { hidden };
+        let spent = if self.is_group() { 0 } else { hidden };
         // One more than the setting allows shows that there are too many.
         let undeclared = if self.undeclared_max == 0 { 0 } else { (self.undeclared_max + 1).saturating_sub(spent) };
         Limits {
@@ -165,7 +196,7 @@ impl Search {
 
     /// Whether the present run is the first one of a call that has no keys.
     fn seeks_first_key(&self, commands: &[CrossShardCommand]) -> bool {
-        self.runs == 1 && !self.is_exec && commands.iter().any(|command| command.keys.is_empty())
+        self.runs == 1 && !self.is_exec() && commands.iter().any(|command| command.keys.is_empty())
     }
 
     /// The result of the last run of `commands`, if it has seen just what `items` hold.

@@ -124,7 +124,7 @@ impl Computations {
     /// # Errors
     /// [`ExecError::Rejected`] if a server that evicts has no room for them.
     pub(crate) async fn refuse_eviction(&self, search: &Search, sizes: impl Iterator<Item = (Place, usize)>) -> Result<(), ExecError> {
-        if !search.is_for_scripts {
+        if !search.is_for_scripts() {
             return Ok(());
         }
         let mut shards: BTreeMap<ShardId, usize> = BTreeMap::new();

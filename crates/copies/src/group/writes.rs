@@ -16,7 +16,7 @@ use crate::copy::image::Item;
 use crate::copy::written::{Change, Replay};
 use crate::heard::Heard;
 use crate::partial_copy::Review;
-use crate::search::Search;
+use crate::search::{Mode, Search};
 
 /// The keys among `items` that several calls may have written, by their `review`.
 pub(crate) fn shared<'a>(items: &'a [Item], review: &Review) -> Vec<&'a Item> {
@@ -40,7 +40,7 @@ pub(crate) fn refuse_hidden(
     let hides_event =
         |change: &Change<'_>| heard.shards.contains(&change.item.place.shard) && !has_own_events(change) && users(change.item) > 1;
     // The scheduler may have taken a call of one participant into this group, which has other events in place.
-    let is_misplaced = search.has_pipeline && heard.is_news;
+    let is_misplaced = search.mode == Mode::Group { has_pipeline: true } && heard.is_news;
     if is_misplaced || shared.iter().any(hides_write) || changes.iter().any(hides_event) {
         return Err(refuse_excess(search, Ungrouped::HiddenWrites));
     }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use weft_copies::notes::Message;
-use weft_copies::{CrossShardCommand, Lacking, ScriptOnCopies, Search, share_keys};
+use weft_copies::{CrossShardCommand, Lacking, Mode, ScriptOnCopies, Search, share_keys};
 use weft_metrics::Limit;
 use weft_redis::resp::{Proto, error_reply};
 use weft_routing::route;
@@ -55,15 +55,17 @@ impl Services {
         executor: &Executor,
     ) -> Result<Executed, ExecError> {
         let _waiting = Waiting::take(&self.waiting_calls, &commands)?;
-        let mut may_group = !search.is_exec;
+        let mut may_group = !search.is_exec();
         for command in &mut commands {
             may_group &= Box::pin(self.prepare(command, executor)).await?;
         }
-        if !may_group && !search.is_exec && commands.len() > 1 {
+        if !may_group && !search.is_exec() && commands.len() > 1 {
             // A script has changed since the scheduler looked at it. Each call runs again.
             return Err(ExecError::LockWait);
         }
-        search.may_group = may_group;
+        if may_group {
+            search.mode = if commands.len() > 1 { Mode::Group { has_pipeline: true } } else { Mode::MayJoin };
+        }
         let running = self.running(&commands);
         let evals = commands.iter().filter(|command| is_by_text(command.spec));
         let evals = Vec::from_iter(evals.map(|command| (command.spec, command.request.clone())));
@@ -127,11 +129,9 @@ impl Services {
         let begun = Instant::now();
         let proto = executor.proto;
         search.watched = watch.iter().flat_map(Watch::places).map(|(place, _)| *place).collect();
-        search.is_group = search.may_group && commands.len() > 1;
-        search.has_pipeline = search.is_group;
         // Each further pass has more of their computed keys, of which there are few.
         let computed = loop {
-            if search.may_group && commands.iter().any(|command| !command.keys.is_empty()) {
+            if search.may_group() && commands.iter().any(|command| !command.keys.is_empty()) {
                 let services = Rc::clone(&executor.services);
                 let calls = Rc::new(Calls { services, commands: commands.clone(), proto });
                 match self.script_groups.admit(&calls, proto).await {
@@ -171,8 +171,8 @@ impl Services {
         search.undeclared_max = self.hidden_keys_max(search, commands);
         let computed = loop {
             runs += 1;
-            let unshared = search.is_group.then(|| commands.to_vec());
-            if search.is_group {
+            let unshared = search.is_group().then(|| commands.to_vec());
+            if search.is_group() {
                 match share_keys(commands, &self.upstreams.map()) {
                     Ok(added) => self.tracker.remember_given(&added),
                     Err(error) => break Some(Err(error)),
@@ -194,7 +194,7 @@ impl Services {
             if let Err(error) = Box::pin(self.give_all(search, commands)).await {
                 break Some(Err(error));
             }
-            if search.may_group && has_found_keys && !search.try_latch(commands).await {
+            if search.may_group() && has_found_keys && !search.try_latch(commands).await {
                 break None;
             }
         };
@@ -205,7 +205,7 @@ impl Services {
     /// Records how `commands` have fared: for the counters, for WAIT, and for the next calls of their scripts.
     pub(super) fn note_computed(&self, commands: &[CrossShardCommand], search: &Search, computed: &Computed, begun: Instant) {
         let cache = &self.scripts.cache;
-        if search.is_group {
+        if search.is_group() {
             self.note_group(commands, search, computed.is_ok());
             // These calls run again, and count as calls then.
             if computed.as_ref().is_err_and(|error| !error.may_be_applied()) {
@@ -257,7 +257,7 @@ impl Services {
                 self.counts.count_cross_shard(name);
             }
         };
-        if search.is_exec {
+        if search.is_exec() {
             return count("exec", commands);
         }
         for command in commands {
@@ -277,7 +277,7 @@ impl Services {
     /// setting does not limit the keys of these.
     fn hidden_keys_max(&self, search: &Search, commands: &[CrossShardCommand]) -> usize {
         let map = self.upstreams.map();
-        let has_groups = search.is_exec && commands.iter().any(|command| command.has_groups(map.affinity()));
+        let has_groups = search.is_exec() && commands.iter().any(|command| command.has_groups(map.affinity()));
         self.undeclared_keys_max().max(if has_groups { GROUP_KEYS_MAX } else { 0 })
     }
 

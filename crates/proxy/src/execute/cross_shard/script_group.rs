@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use weft_copies::{CrossShardCommand, ScriptOnCopies, Search};
+use weft_copies::{CrossShardCommand, Mode, ScriptOnCopies, Search};
 use weft_metrics::Counter;
 use weft_redis::resp::Proto;
 use weft_routing::plan::Plan;
@@ -70,9 +70,7 @@ impl HeldWork for Calls {
         let begun = Instant::now();
         let mut commands = Vec::from_iter(members.iter().flat_map(|calls| &calls.commands).cloned());
         let mut search = Search::default();
-        search.may_group = true;
-        search.is_group = true;
-        search.has_pipeline = members.iter().any(|calls| calls.is_several());
+        search.mode = Mode::Group { has_pipeline: members.iter().any(|calls| calls.is_several()) };
         search.begin_with(hold);
         let mut watch = None;
         let computing = services.compute_finding_keys(&mut search, &mut commands, &mut watch, *proto);
