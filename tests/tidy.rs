@@ -104,8 +104,8 @@ const LAYERS: &[(&str, &str)] = &[
     ("crates/scripts/src/sandbox/", "options form token source meter text link runner demand"),
     (
         "crates/copies/src/",
-        "room copy copy::image profile command computed round partial_copy::hint partial_copy::wanted budget sent notes sandboxed worked \
-         computations call effects partial_copy search as_sent heard copy::written replay copy::trial copy::compute_shard copy::fetch group \
+        "room copy copy::image profile command computed round partial_copy::hint partial_copy::wanted sent notes sandboxed worked \
+         computations budget call effects partial_copy search as_sent heard copy::written replay copy::trial copy::compute_shard copy::fetch group \
          sort steps runs compute",
     ),
     (

@@ -16,24 +16,20 @@ use weft_shards::upstream::read_node;
 use weft_txn::Shards;
 use weft_txn::protocol::lua_text::digest;
 
-/// Loads the own sandboxes of one worker.
-#[derive(Default)]
-pub(crate) struct Loader {
-    turn: tokio::sync::Mutex<()>,
-}
+use crate::computations::Computations;
 
-impl Loader {
-    /// Loads the own sandbox of `script` at `shard` if it fits the budget. During another load this does nothing, and the script
-    /// stays due.
-    pub(super) async fn load(&self, shards: &Shards, shard: ShardId, script: &SandboxedScript) {
-        let Ok(_turn) = self.turn.try_lock() else { return };
-        if !shards.is_well(shard) {
+impl Computations {
+    /// Gives `script` its own sandbox at `shard`, if it has had enough calls in the runner, and that fits the budget. During another load
+    /// this does nothing, and the script stays due.
+    pub async fn load_own_sandbox(&self, script: &SandboxedScript, shard: ShardId) {
+        let demand = script.demand();
+        if !demand.is_due_at(shard) || !self.shards.is_well(shard) {
             return;
         }
-        let demand = script.demand();
+        let Ok(_turn) = self.loading.try_lock() else { return };
         let text = script.text_to_load();
-        let is_loaded = timeout(LOAD_TIME_MAX.duration(), load_if_fits(shards, shard, &text, demand.is_busy())).await;
-        if let Ok(Some(is_loaded)) = is_loaded {
+        let loading = timeout(LOAD_TIME_MAX.duration(), load_if_fits(&self.shards, shard, &text, demand.is_busy()));
+        if let Ok(Some(is_loaded)) = Box::pin(loading).await {
             demand.note(shard, is_loaded);
         }
     }

@@ -2,14 +2,11 @@
 
 use std::rc::Rc;
 
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, Semaphore};
 use weft_metrics::Limit;
 use weft_redis::resp::error_reply;
-use weft_routing::slot_map::ShardId;
-use weft_scripts::sandbox::SandboxedScript;
 use weft_txn::{Engine, ExecError, Shards};
 
-use crate::budget::Loader;
 use crate::room;
 use crate::sent::SentScripts;
 
@@ -18,7 +15,8 @@ pub struct Computations {
     pub(crate) shards: Rc<Shards>,
     pub(crate) engine: Rc<Engine>,
     pub(crate) sent: SentScripts,
-    loader: Loader,
+    /// The request that loads a sandbox holds this.
+    pub(crate) loading: Mutex<()>,
     /// A permit for each round that has its keys. Only these rounds have large futures, and they wait for no other request.
     pub(crate) rounds: Semaphore,
     /// How many bytes of a script's writes may commit as they were called (`replay.rs`).
@@ -33,22 +31,9 @@ impl Computations {
             shards: Rc::clone(&engine.shards),
             engine,
             sent: SentScripts::default(),
-            loader: Loader::default(),
+            loading: Mutex::default(),
             rounds: Semaphore::new(room::ROUNDS_MAX),
         }
-    }
-
-    /// Gives `script` its own sandbox at `shard`, if it has had enough calls in the runner, and the shard has room.
-    pub async fn load_own_sandbox(&self, script: &SandboxedScript, shard: ShardId) {
-        if script.demand().is_due_at(shard) {
-            Box::pin(self.loader.load(&self.shards, shard, script)).await;
-        }
-    }
-
-    /// Gives the script that is due at `shard` its own sandbox for later runs on copies, if the shard has room.
-    pub(crate) async fn load_due_sandbox(&self, shard: ShardId) {
-        let Some(script) = self.sent.due.borrow_mut().remove(&shard) else { return };
-        Box::pin(self.load_own_sandbox(&script, shard)).await;
     }
 
     pub(crate) fn within_bytes(&self, sizes: impl Iterator<Item = usize>) -> Result<(), ExecError> {

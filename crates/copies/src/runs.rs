@@ -182,7 +182,9 @@ impl Computations {
         let participant = part::participant(&map, place).ok_or(ExecError::Unreachable)?;
         let node = self.shards.upstreams.primary(place.shard).ok_or(ExecError::Unreachable)?;
         let script = compute_shard::Script::new(&participant, place, job, items, given).await;
-        self.load_due_sandbox(place.shard).await;
+        for call in commands.iter().filter_map(|command| command.script.as_ref()) {
+            self.load_own_sandbox(&call.sandboxed, place.shard).await;
+        }
         let is_taken = trial::within_bulk_limit(&node, items.iter().map(Item::bytes)).await;
         let is_taken = is_taken.and(self.shards.refuse_without_multi(&participant));
         if let Err(error) = is_taken.and(trial::within_memory(&node, script.memory).await) {

@@ -53,7 +53,6 @@ pub(crate) fn request(
     setting.options.set(Options::IS_MONITORED, script.is_monitored);
     let form = script.sandboxed.form_at(compute_shard.shard);
     let for_runner = script.sandboxed.argument_for(&form).cloned();
-    compute_shard.note_if_due(&script.sandboxed);
     // A server refuses EVAL_RO for a script that has flags without `no-writes`.
     let is_refused = is_called_so && !says_so && !flags.is_empty();
     let [verb, name] = if is_refused { ["EVAL_RO".into(), form.text.clone()] } else { compute_shard.head(&form.text, &form.digest) };

@@ -1,21 +1,14 @@
 //! The scripts that a worker has sent to a shard for runs on copies. With its sandbox a script has some 45 KB, so it travels once.
 
 use std::cell::RefCell;
-use std::sync::Arc;
 
 use bytes::Bytes;
-use foldhash::{HashMap, HashSet};
+use foldhash::HashSet;
 use weft_routing::slot_map::ShardId;
-use weft_scripts::sandbox::SandboxedScript;
 
-/// What a worker has sent to the shards, and is to send.
+/// The digests of the texts that each shard has, unless it has forgotten them.
 #[derive(Default)]
-pub(crate) struct SentScripts {
-    /// The digests of the texts that each shard has, unless it has forgotten them.
-    digests: RefCell<HashSet<(ShardId, String)>>,
-    /// For a shard, a script that has just become due for its own sandbox there.
-    pub due: RefCell<HashMap<ShardId, Arc<SandboxedScript>>>,
-}
+pub(crate) struct SentScripts(RefCell<HashSet<(ShardId, String)>>);
 
 /// The shard that gets the scripts of one run.
 #[derive(Clone, Copy)]
@@ -27,16 +20,9 @@ pub(crate) struct Recipient<'a> {
 }
 
 impl Recipient<'_> {
-    /// Lets `script` have its own sandbox at this shard for later runs, if it is due for that.
-    pub(super) fn note_if_due(self, script: &Arc<SandboxedScript>) {
-        if script.demand().is_due_at(self.shard) {
-            self.scripts.due.borrow_mut().insert(self.shard, Arc::clone(script));
-        }
-    }
-
     /// The first two words of a call of a script: its `text` the first time, and then its `digest`.
     pub(super) fn head(self, text: &Bytes, digest: &str) -> [Bytes; 2] {
-        let mut digests = self.scripts.digests.borrow_mut();
+        let mut digests = self.scripts.0.borrow_mut();
         if digests.len() >= SCRIPTS_MAX {
             digests.clear();
         }
