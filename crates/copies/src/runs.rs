@@ -52,7 +52,7 @@ impl Computations {
             let run =
                 Run { commands: job.commands, proto: job.proto, worked: last.as_ref(), looks, is_current, misses: search.misses, soon_ms };
             let review = partial_copy::review(run, items, &mut search.wants).await?;
-            if search.is_group {
+            if search.is_group() {
                 group::refuse_large(search, job.commands, items, &review)?;
             }
             // This comes before any other round, whose first fetch would not know the sizes.
@@ -99,11 +99,11 @@ impl Computations {
                 sent: &self.sent,
                 needs_texts: false,
                 // No server would kill a script after its note of a used key.
-                sure: if notes_use || has_partial_copies || search.is_group { 0 } else { sure },
-                meters_straight_lines: has_partial_copies || !search.is_group,
-                steps_max: if search.is_group { group::STEPS_MAX } else { STEPS[(search.stops as usize).min(STEPS.len() - 1)] },
+                sure: if notes_use || has_partial_copies || search.is_group() { 0 } else { sure },
+                meters_straight_lines: has_partial_copies || !search.is_group(),
+                steps_max: if search.is_group() { group::STEPS_MAX } else { STEPS[(search.stops as usize).min(STEPS.len() - 1)] },
                 notes_use,
-                is_group: search.is_group,
+                is_group: search.is_group(),
                 is_timed: hold.is_some() && self.may_replay(search, job),
                 noted_bytes_max: search.notes_all_writes.then_some(self.noted_bytes_max),
                 limits: search.limits(job.commands, items),
@@ -130,7 +130,7 @@ impl Computations {
                 // The next round finds the key expired, or computes at another compute shard.
                 return Err(Setback::Again);
             }
-            if search.is_group {
+            if search.is_group() {
                 group::refuse_unfinished(search, &worked)?;
             }
             search.learn(job.commands, items, &worked);
@@ -182,7 +182,9 @@ impl Computations {
         let participant = part::participant(&map, place).ok_or(ExecError::Unreachable)?;
         let node = self.shards.upstreams.primary(place.shard).ok_or(ExecError::Unreachable)?;
         let script = compute_shard::Script::new(&participant, place, job, items, given).await;
-        self.load_due_sandbox(place.shard).await;
+        for call in commands.iter().filter_map(|command| command.script.as_ref()) {
+            self.load_own_sandbox(&call.sandboxed, place.shard).await;
+        }
         let is_taken = trial::within_bulk_limit(&node, items.iter().map(Item::bytes)).await;
         let is_taken = is_taken.and(self.shards.refuse_without_multi(&participant));
         if let Err(error) = is_taken.and(trial::within_memory(&node, script.memory).await) {
