@@ -181,7 +181,7 @@ fn choose_way(script: Option<&Script>, call: &Call<'_>, circumstances: &Circumst
         Some(_) if is_in_transaction && !is_certain(call, plan) => CallWay::OnCopies,
         // A sandbox in a record would hide from prepare and commit which rights its script needs.
         Some(_) if circumstances.occasion == (Occasion::Transaction { needs_records: true }) => CallWay::OnCopies,
-        Some(script) if script.history.has_just_roamed() && is_likely_to_roam(call, circumstances, plan) => CallWay::OnCopies,
+        Some(script) if script.has_just_roamed() && is_likely_to_roam(call, circumstances, plan) => CallWay::OnCopies,
         Some(_) => CallWay::Sandboxed,
     }
 }
@@ -238,7 +238,7 @@ fn options(script: &Script, call: &Call<'_>, circumstances: &Circumstances<'_>, 
     options.set(Options::MAY_PUBLISH, call.keys > 0 && (plan.publishes || is_checked));
     options.set(Options::NOTES_DENIALS, is_checked);
     options.set(Options::MAY_START_AGAIN, follows_history || circumstances.occasion == Occasion::Retry);
-    options.set(Options::EXPECTS_COPIES, follows_history && script.history.has_roamed());
+    options.set(Options::EXPECTS_COPIES, follows_history && script.has_roamed());
     options.set(Options::IS_PROVEN, is_certain(call, plan));
     options
 }

@@ -32,12 +32,7 @@ pub struct Script {
     sandboxed: Mutex<[[Option<Arc<SandboxedScript>>; 2]; 2]>,
     /// How often it has run in a runner, in any of these sandboxes.
     runner_calls: Arc<AtomicUsize>,
-    pub(crate) history: History,
-}
-
-/// Whether calls have *roamed*: needed more than their keys and their groups. That chooses where a call begins, and never its result.
-#[derive(Debug, Default)]
-pub(crate) struct History {
+    /// Whether any call has *roamed*, and whether the last one has. That chooses where a call begins, and never its result.
     has_roamed: AtomicBool,
     has_just_roamed: AtomicBool,
 }
@@ -64,7 +59,8 @@ impl Script {
             guarded: OnceLock::new(),
             sandboxed: Mutex::default(),
             runner_calls: Arc::default(),
-            history: History::default(),
+            has_roamed: AtomicBool::default(),
+            has_just_roamed: AtomicBool::default(),
             source,
         }
     }
@@ -109,14 +105,22 @@ impl Script {
 
     /// Notes a run. It `has_roamed` if it needed more than its keys and their groups, and has got that on copies.
     pub fn note_run(&self, has_roamed: bool) {
-        self.history.has_roamed.fetch_or(has_roamed, Ordering::Relaxed);
-        self.history.has_just_roamed.store(has_roamed, Ordering::Relaxed);
+        self.has_roamed.fetch_or(has_roamed, Ordering::Relaxed);
+        self.has_just_roamed.store(has_roamed, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_roamed(&self) -> bool {
+        self.has_roamed.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn has_just_roamed(&self) -> bool {
+        self.has_just_roamed.load(Ordering::Relaxed)
     }
 
     /// Forgets its runs, because other affinity rules give its keys other groups.
     pub fn forget_runs(&self) {
-        self.history.has_roamed.store(false, Ordering::Relaxed);
-        self.history.has_just_roamed.store(false, Ordering::Relaxed);
+        self.has_roamed.store(false, Ordering::Relaxed);
+        self.has_just_roamed.store(false, Ordering::Relaxed);
     }
 
     /// The requests that ask a shard about those of its commands that weft does not know.
@@ -143,17 +147,5 @@ impl Script {
             Ok(names) if names.iter().all(|name| !name.is_prefix) => Reads::Keys(names.into_iter().map(|name| name.text.into()).collect()),
             _ => Reads::Unknown,
         }
-    }
-}
-
-impl History {
-    /// Whether any call has.
-    pub(crate) fn has_roamed(&self) -> bool {
-        self.has_roamed.load(Ordering::Relaxed)
-    }
-
-    /// Whether the last call has. A run where its keys are would then probably be undone.
-    pub(crate) fn has_just_roamed(&self) -> bool {
-        self.has_just_roamed.load(Ordering::Relaxed)
     }
 }

@@ -13,13 +13,14 @@ use weft_metrics::Counter;
 use weft_redis::resp::Proto;
 use weft_routing::plan::Plan;
 use weft_routing::route::Place;
-use weft_scripts::plan::{CopiesPlan, Occasion, Ungrouped};
+use weft_scripts::plan::{CallWay, CopiesPlan, Occasion, Ungrouped};
 use weft_shards::upstream::reply_room;
 use weft_txn::hold::{GroupFailure, HeldWork, Hold};
 use weft_txn::{ExecError, Executed};
 
 use super::compute::Notes;
 use crate::clients::call::script_name;
+use crate::execute::script::planning::call_of;
 use crate::execute::{Executor, Services};
 use crate::scripts::group_backoff::GroupBackoff;
 
@@ -100,14 +101,20 @@ impl Calls {
 }
 
 impl Executor {
-    /// The call of `plan` with all keys that it may use on copies, if it could share that run with the next calls of its pipeline.
+    /// The call of `plan` with all keys that it may use, if it begins on copies and could share that run with the next calls of its
+    /// pipeline.
     pub(crate) fn groupable_call(&self, plan: &Plan) -> Option<CrossShardCommand> {
         let services = &self.services;
-        let mut command = on_copies(plan).filter(CrossShardCommand::is_script)?;
+        let call = call_of(plan)?;
         // Later requests may call a new text by its digest.
-        let script = services.scripts.cache.known_script(command.spec, &command.request)?;
+        let script = services.scripts.cache.known_script(call.spec, call.request)?;
         let map = services.upstreams.map();
-        let plan = CopiesPlan::new(&script, &command.call(), &self.call_planner(&map, Occasion::Pipeline).circumstances);
+        let planner = self.call_planner(&map, Occasion::Pipeline);
+        if planner.plan(Some(&script), &call).way != CallWay::OnCopies {
+            return None;
+        }
+        let mut command = on_copies(plan)?;
+        let plan = CopiesPlan::new(&script, &call, &planner.circumstances);
         command.set_script(ScriptOnCopies::new(script, plan, self.caller.clone()), &services.engine.shards);
         let may_join = command.plan()?.ungrouped.is_none() && services.scripts.cache.usages.backoff(&command.request).obstacle().is_none();
         let conditional = Vec::from_iter(command.conditional_keys().map(Bytes::copy_from_slice));

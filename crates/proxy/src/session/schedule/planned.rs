@@ -4,14 +4,13 @@ use std::hash::BuildHasher as _;
 
 use foldhash::fast::FixedState;
 use smallvec::SmallVec;
-use weft_copies::CrossShardCommand;
 use weft_redis::command::Handling;
 use weft_redis::resp::is_error;
 use weft_routing::order::profile::{Profile, UnitKind};
 use weft_routing::plan::{Plan, Way};
 use weft_routing::route::Routed;
 use weft_routing::slot_map::SlotMap;
-use weft_scripts::plan::{CallPlan, CallWay, Occasion};
+use weft_scripts::plan::{CallPlan, Occasion};
 use weft_txn::{Condition, chain, part};
 
 use crate::execute::Executor;
@@ -35,7 +34,7 @@ impl Planned<'_> {
         if !self.is_exec && self.plans[0].message().is_some() {
             return Some(Profile::of_messages());
         }
-        let on_copies = self.groupable_call(executor);
+        let on_copies = if self.is_exec || self.call.is_some() { None } else { executor.groupable_call(&self.plans[0]) };
         let unit_kind = if on_copies.is_some() { UnitKind::Copies } else { self.unit_kind(executor)? };
         let map = executor.services.upstreams.map();
         let mut keys = SmallVec::<u64, 4>::new();
@@ -81,17 +80,6 @@ impl Planned<'_> {
             publishes,
             is_confined: self.call.is_none_or(|call| call.plan.is_confined),
         })
-    }
-
-    /// Its call, if it is a script that begins on copies and may join a group there.
-    fn groupable_call(&self, executor: &Executor) -> Option<CrossShardCommand> {
-        if self.is_exec || self.call.is_some() {
-            return None;
-        }
-        let call = call_of(&self.plans[0])?;
-        let script = executor.services.scripts.cache.known_script(call.spec, call.request)?;
-        let plan = executor.call_planner(&executor.services.upstreams.map(), Occasion::Pipeline).plan(Some(&script), &call);
-        if plan.way == CallWay::OnCopies { executor.groupable_call(&self.plans[0]) } else { None }
     }
 
     fn unit_kind(&self, executor: &Executor) -> Option<UnitKind> {
