@@ -1,4 +1,4 @@
-//! `make bench-idle`: what many wefts without clients cost their shards, and how they start and return together.
+//! `make bench NAME=idle`: what many wefts without clients cost their shards, and how they start and return together.
 //!
 //! Each setup has three shards and wefts of its own ([`site`]), with one worker each. The kernel places all processes. The steps:
 //! 1. The shards are observed without wefts.

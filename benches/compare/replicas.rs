@@ -1,4 +1,4 @@
-//! `make bench-replicas`: what `wait_replicas: auto` costs, compared with `0`.
+//! `make bench NAME=replicas`: what `wait_replicas: auto` costs, compared with `0`.
 //!
 //! Clients make transfers by DECRBY and INCRBY over two shards with one replica each. A replica follows its primary directly, or through a
 //! [relay](crate::ways::relay) that adds a millisecond to the round trip. Each figure is a median over the rounds. Each window

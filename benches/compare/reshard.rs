@@ -1,4 +1,4 @@
-//! `make bench-reshard`: how long `weft reshard --add` takes at full load, and what clients notice.
+//! `make bench NAME=reshard`: how long `weft reshard --add` takes at full load, and what clients notice.
 //!
 //! Fifty clients send SETs as fast as they are answered, in windows of two seconds. A figure is the median of a phase's windows. The windows
 //! have gaps, so one more client asks all the time, for the longest wait. Any error fails the run, and so does a wrong count of keys.

@@ -1,4 +1,4 @@
-//! `make bench-ways`: what each optimization gains. weft runs as it is, and with `WEFT_WAYS=name=off`.
+//! `make bench NAME=ways`: what each optimization gains. weft runs as it is, and with `WEFT_WAYS=name=off`.
 //!
 //! Each optimization is measured on the [work that suits it best](work). A *gain* is the ratio of the two windows of one round; the record
 //! has its median, lowest and highest value. `weft_ways_total` must show that weft took the way in one window, and not in the other.

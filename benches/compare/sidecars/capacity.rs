@@ -1,4 +1,4 @@
-//! `make bench-capacity`: how many requests some static shards can serve, as a multiple of what one Redis can.
+//! `make bench NAME=capacity`: how many requests some static shards can serve, as a multiple of what one Redis can.
 //!
 //! A Redis is saturated when its one core is, and shards are saturated when the busiest of them is. A small machine cannot give each shard
 //! a core, so the capacity is derived from CPU time. It is one server's CPU time for each request, divided by the busiest shard's CPU time

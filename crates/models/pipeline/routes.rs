@@ -217,7 +217,7 @@ impl Rules {
         }
         let units = match policy(self.order).next(&jobs, |_| true) {
             Round::Free(units) => units,
-            Round::Held(group) => vec![group],
+            Round::Held(unit) | Round::Continued(unit) => vec![unit],
         };
         for unit in units {
             for number in &unit {

@@ -15,6 +15,7 @@ use crate::execute::Executor;
 use crate::scripts::{is_by_digest, is_by_text};
 
 /// A link of a chain, with what it takes to read its replies.
+#[expect(clippy::large_enum_variant, reason = "a box would cost each pipelined command an allocation")]
 pub(crate) enum Chained<'a> {
     Commands(Link),
     Script(&'a ScriptCall),
