@@ -237,3 +237,13 @@ fn the_progress_counts_only_the_keys_of_clients() {
     assert!(mover.log().contains(&format!("copying {FILLED} keys")), "{}", mover.log());
     eventually(PATIENCE, "the layout has the progress", || operator.must_run("migrate --status").contains(&counted));
 }
+
+#[test]
+fn the_target_sends_the_key_events_of_the_source() {
+    let scene = Scene::start(Mode::Static);
+    scene.source.servers()[0].client().must_ok("CONFIG SET notify-keyspace-events Ex");
+    scene.operator.must_run(SWITCH);
+    for server in scene.target.servers() {
+        server.client().must_reply("CONFIG GET notify-keyspace-events", Reply::array(["notify-keyspace-events", "xE"]));
+    }
+}

@@ -262,3 +262,21 @@ fn a_shard_of_redis_8_gives_its_keys_to_one_of_valkey() {
     must_reshard(&weft, &format!("{} --remove s0 --hold-ms 5000", add(&new)));
     before.must_be_at(&mut weft.client());
 }
+
+#[test]
+fn an_added_shard_sends_the_key_events_of_the_others_or_is_refused() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let (weft, new) = (Weft::start(&shards), Server::start(Flavor::main(), &[]));
+    weft.client().must_ok("CONFIG SET notify-keyspace-events Eg");
+    new.client().must_ok("ACL SETUSER default -config|set");
+    let refusal = Operator::of(&shards).must_fail(&format!("reshard {}", add(&new)));
+    assert!(refusal.contains("set its `notify-keyspace-events` to `Eg`"), "{refusal}");
+
+    new.client().must_ok("ACL SETUSER default +config|set");
+    must_reshard(&weft, &add(&new));
+    let (mut client, mut subscriber, key) = (weft.client(), weft.client(), moving("k"));
+    client.must_ok(&["SET", &key, "v"]);
+    subscriber.call("SUBSCRIBE __keyevent@0__:del");
+    new.client().must_int(&["DEL", &key], 1);
+    assert_eq!(subscriber.receive(), Reply::array(["message", "__keyevent@0__:del", &key]));
+}

@@ -153,6 +153,7 @@ async fn begin(fleet: &Fleet, change: &Change, mover: u64, pace: Pace) -> Result
     let layout = fleet.layout();
     let planned = plan(fleet, &layout, change, false).await?;
     preflight::check(fleet, &planned, pace.accepted).await.context("the reshard has not begun")?;
+    preflight::pass_notifications_on(fleet, &layout, &planned).await.context("the reshard has not begun")?;
     fleet.decide(&layout, &Pace { hold_ms: pace.hold_ms.or(Some(HOLD_MS)), ..pace }.of(planned.for_mover(mover))).await?;
     // A proxy with clients reads the layout once a second, and only one that has connections can be waited for.
     presence::during(fleet, &Share::whole(), sleep(Duration::from_millis(1200))).await;

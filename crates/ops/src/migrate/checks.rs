@@ -15,7 +15,7 @@ use weft_shards::topology::{Extent, ServerFacts, Topology, cluster_map, introduc
 
 use super::mover::run_of;
 use super::{Terms, migration};
-use crate::copier::{Copier, Indexes, Method, Server, Servers, Trial};
+use crate::copier::{Copier, Indexes, Method, Notifications, Server, Servers, Trial};
 use crate::fleet::Fleet;
 use crate::fleet::proxies::{self, Connection};
 use crate::job::{Lasting, Progress, Retries, say};
@@ -84,6 +84,10 @@ pub(super) async fn before_switch(fleet: &Fleet, terms: &Terms) -> Result<()> {
     let mut serving = fleet.connect(&layout.serving(), NAME).await?;
     let selected = selected(&mut serving, &migration(&layout)?.standby).await?;
     ensure_indexes(&mut serving, &mut standby, terms).await.context("clients stay where they are")?;
+    let notifications = Notifications::of(serving.all.iter_mut()).await;
+    for server in &mut standby.all {
+        notifications.switch_on(server).await.context("clients stay where they are")?;
+    }
     judge(writers.chain(selected).chain(room_to_follow(&serving)), terms).context("clients stay where they are")
 }
 
@@ -129,7 +133,7 @@ async fn check(fleet: &Fleet, layout: &Layout, terms: &Terms) -> Result<Side> {
     let modules = modules(&source, &target);
     let needs_trial = modules.is_some() || !is_upwards(&fleet.topology, &topology);
     findings.extend([selected(&mut source, &side).await?, affinity(fleet, &side), room(&source, &target), modules].into_iter().flatten());
-    findings.extend(offered(&fleet.register.file, &side, databases).into_iter().chain(notifications(&mut source, &mut target).await));
+    findings.extend(offered(&fleet.register.file, &side, databases));
     judge(findings, terms)?;
     ensure_indexes(&mut source, &mut target, terms).await?;
     source.may_drop_rules = terms.accepts("compactions");
@@ -251,15 +255,6 @@ fn offered(file: &StaticConfig, target: &Side, databases: u16) -> Option<Finding
         _ => return None,
     };
     Some(Fatal.of("databases", problem, meaning, "make the two agree, or pass --accept databases"))
-}
-
-/// Of the servers' settings, this one fails without an error.
-async fn notifications(source: &mut Servers, target: &mut Servers) -> Option<Finding> {
-    let ask = async |_, server: &mut Server| Ok(server.setting("notify-keyspace-events").await);
-    let wanted = source.each(ask).await.ok()?.pop()?.filter(|events| !events.is_empty())?;
-    let problem = format!("`notify-keyspace-events` is `{}` at the source, and not at the target", wanted.escape_ascii());
-    let differs = target.each(ask).await.ok()?.iter().flatten().any(|events| *events != wanted);
-    differs.then(|| Warning.of("notifications", problem, "subscribers would miss events after the switch", "set it there too"))
 }
 
 fn affinity(fleet: &Fleet, target: &Side) -> Option<Finding> {

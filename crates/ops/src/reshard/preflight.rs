@@ -6,7 +6,7 @@ use weft_shards::topology::layout::{Layout, key_text};
 
 use super::flows::Flows;
 use super::sample::SAMPLE_KEYS;
-use crate::copier::{Accepted, Indexes, Room, Tolerance, clients_keys};
+use crate::copier::{Accepted, Indexes, Notifications, Room, Tolerance, clients_keys};
 use crate::fleet::Fleet;
 use crate::job::{counted, say};
 
@@ -30,6 +30,17 @@ pub(super) async fn check(fleet: &Fleet, planned: &Layout, accepted: Accepted) -
     servers.may_drop_rules = accepted.compactions;
     servers.wanted = Box::new(move |map, shard, key| clients_keys(map, shard, key) && !clients_keys(&goal, shard, key));
     servers.search_for_rules().await
+}
+
+/// Has the shards that `planned` adds to `layout` send the keyspace notifications of the others.
+pub(super) async fn pass_notifications_on(fleet: &Fleet, layout: &Layout, planned: &Layout) -> Result<()> {
+    let mut servers = fleet.connect(&planned.serving(), "weft-check").await?;
+    let (old, new): (Vec<_>, Vec<_>) = servers.all.iter_mut().partition(|server| layout.member(&server.name).is_some());
+    let notifications = Notifications::of(old.into_iter()).await;
+    for server in new {
+        notifications.switch_on(server).await?;
+    }
+    Ok(())
 }
 
 /// Prints what the `planned` reshard would move, and the room that would be left. It looks at every key, at most `rate` in a second.
