@@ -120,6 +120,35 @@ fn what_is_popped_for_a_client_that_has_left_is_given_back() {
 }
 
 #[test]
+fn nothing_is_given_back_to_a_key_that_was_deleted_meanwhile() {
+    let (shards, wire, weft) = behind_a_wire(20_000);
+    let [far, jobs] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+    let (mut operator, mut direct) = (weft.client(), shards.servers()[1].client());
+    for (fill, pop, deletion, is_back) in [
+        ("RPUSH @ parcel", "BLPOP @ 0", "DEL @", false),
+        ("RPUSH @ parcel other", "BLPOP @ 0", "UNLINK ! @", false),
+        ("ZADD @ 1 parcel", "BZPOPMIN @ 0", "FLUSHDB", false),
+        ("RPUSH @ parcel", "BLPOP @ ! 0", "DEL !", true),
+    ] {
+        let [fill, pop, deletion] = [fill, pop, deletion].map(|command| command.replace('@', &jobs).replace('!', &far));
+        let (mut worker, mut deleter) = (weft.client(), weft.client());
+        worker.send(&pop);
+        until_blocked(&mut operator, 1);
+        wire.set(Way::Replies, "parcel", Fault::Hold);
+        direct.call(&fill);
+        wire.must_spring();
+        worker.finish_sending();
+        deleter.send(&deletion);
+        let name = format!("cmd={}", deletion.split(' ').next().unwrap().to_lowercase());
+        eventually(PATIENCE, "weft has the deletion", || operator.call("CLIENT LIST").text().unwrap().contains(&name));
+        wire.release();
+        assert!(!matches!(deleter.receive(), Reply::Error(_)));
+        worker.must_be_closed();
+        direct.must_int(&format!("DEL {jobs}"), is_back.into());
+    }
+}
+
+#[test]
 fn an_element_is_given_back_once_although_the_connection_is_cut() {
     let (shards, wire, weft) = behind_a_wire(3000);
     let (jobs, mut operator, mut direct) = (shards.key_on(1, "k"), weft.client(), shards.servers()[1].client());

@@ -31,7 +31,7 @@ pub(super) struct Attempt<'a> {
     pub(super) failure: Option<ExecError>,
     /// The expiry of the key from which it has popped.
     pub(super) expiry_ms: Cell<Option<u64>>,
-    begun: Instant,
+    pub(super) begun: Instant,
     runner: &'a dyn CrossShardRunner,
     /// Tells whether the client's connection can still take a reply.
     is_connected: &'a dyn Fn() -> bool,

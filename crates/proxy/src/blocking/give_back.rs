@@ -3,6 +3,9 @@
 //! A server pops and replies in one step. Here a round trip lies between the two, which a slow shard can stretch to seconds, just when
 //! workers give up and reconnect. So weft pushes such elements back where they came from, and the key keeps its expiry.
 //!
+//! An element stays gone if a client of this process has deleted its key meanwhile. No shard could tell that: the pop may have emptied the
+//! key, and the deletion of an absent key leaves no trace.
+//!
 //! Nothing else needs this: BLMOVE leaves its element in the destination, and XREADGROUP leaves its entries pending.
 
 use std::time::Duration;
@@ -33,7 +36,9 @@ impl Attempt<'_> {
 
     /// Runs `push`, and repeats it until `deadline` while it fails for a reason that may pass.
     async fn push_back(&self, push: &Request, deadline: Instant) {
-        while let Err(error) = Box::pin(self.store.give_back(push, self.expiry_ms.get())).await {
+        while !self.blocking.waiting.is_deleted_since(self.client.db, push.arg(1), self.begun)
+            && let Err(error) = Box::pin(self.store.give_back(push, self.expiry_ms.get())).await
+        {
             if !may_pass(&error) || Instant::now() >= deadline {
                 tracing::warn!(%error, "an element may be lost: its client has left, and it could not be given back");
                 break;

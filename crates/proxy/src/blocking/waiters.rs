@@ -30,6 +30,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 pub(crate) use self::tokens::{Tokens, WakeToken};
 use self::underway::InFlight;
@@ -103,6 +104,8 @@ struct Queue {
     /// The key has had nothing for the clients with lower numbers, so a server would have blocked them. From a try that finds nothing
     /// until the first client leaves, that holds for all who come.
     starved_below: u64,
+    /// When a client of this process has last sent a command that deletes the key.
+    deleted: Option<Instant>,
 }
 
 /// A key and its database.
@@ -171,6 +174,29 @@ impl WaitingRoom {
     /// Something may have come to any key. Wakes all clients.
     pub(crate) fn wake_all(&self) {
         self.lock().by_client.values().for_each(|waiter| waiter.wakeup.notify_one());
+    }
+
+    /// Notes that a client is about to delete `key` of database `db`.
+    pub(crate) fn note_deletion(&self, db: u32, key: &Bytes) {
+        let first = QueueName { db, key: key.clone(), family: Family::List, group: None };
+        for (_, queue) in self.lock().by_key.range_mut(first..).take_while(|(name, _)| name.db == db && name.key == key) {
+            queue.deleted = Some(Instant::now());
+        }
+    }
+
+    /// Notes that a client is about to flush the database `db`, or all if that is `None`.
+    pub(crate) fn note_flush(&self, db: Option<u32>) {
+        for (_, queue) in self.lock().by_key.iter_mut().filter(|(name, _)| db.is_none_or(|db| name.db == db)) {
+            queue.deleted = Some(Instant::now());
+        }
+    }
+
+    /// Whether a deletion of `key` of database `db` was noted after `time`. The caller must have waited for that key since then.
+    pub(crate) fn is_deleted_since(&self, db: u32, key: &[u8], time: Instant) -> bool {
+        let first = QueueName { db, key: Bytes::copy_from_slice(key), family: Family::List, group: None };
+        let state = self.lock();
+        let mut queues = state.by_key.range(first..).take_while(|(name, _)| name.db == db && name.key == key);
+        queues.any(|(_, queue)| queue.deleted > Some(time))
     }
 
     /// Whether a client waits for `key` of database `db`, whatever type it waits for.
@@ -260,7 +286,7 @@ impl State {
     fn remove(&mut self, waiter: &Waiter, names: &[QueueName]) -> Vec<Arc<Waiter>> {
         let mut next = Vec::new();
         for name in names {
-            let Some(Queue { waiters: queue, starved_below }) = self.by_key.get_mut(name) else { continue };
+            let Some(Queue { waiters: queue, starved_below, .. }) = self.by_key.get_mut(name) else { continue };
             let Ok(at) = queue.binary_search_by_key(&waiter.number, |other| other.number) else { continue };
             queue.remove(at);
             match queue.front() {

@@ -21,6 +21,8 @@ pub(crate) enum Effect {
     Takes,
     /// Bring what a client waits for.
     Brings,
+    /// Delete the key, whatever it holds.
+    Deletes,
 }
 
 impl Effect {
@@ -29,6 +31,7 @@ impl Effect {
         match self {
             Self::Takes => !spec.own_categories.intersects(Categories::STREAM) || spec.name == "xgroup|destroy",
             Self::Brings => spec.own_categories.intersects(WAITED_FOR) && !OF_CONSUMERS.contains(&spec.name),
+            Self::Deletes => matches!(spec.name, "del" | "unlink"),
         }
     }
 }
@@ -51,7 +54,11 @@ impl Blocking {
         {
             wait_for(first_reads).await;
         }
-        let underway = if self.waiting.is_empty() { None } else { Some(self.waiting.begin_write(writer.affected(Effect::Brings))) };
+        let mut underway = None;
+        if !self.waiting.is_empty() {
+            self.note_deletions(writer);
+            underway = Some(self.waiting.begin_write(writer.affected(Effect::Brings)));
+        }
         let result = write(writer).await;
         if !self.waiting.is_empty() {
             let attempts = self.wake_after(underway, writer.affected(Effect::Brings).collect());
@@ -75,6 +82,13 @@ impl Blocking {
         }
         self.signal_key_ready(routed);
         true
+    }
+
+    /// Keeps the pops that are under way from giving elements back to the keys that `writer` deletes.
+    fn note_deletions(&self, writer: &impl Writer) {
+        for (db, key) in writer.affected(Effect::Deletes) {
+            self.waiting.note_deletion(db, &key);
+        }
     }
 
     /// Whether `writer` may add an element that a client of this process waits to take.
@@ -147,8 +161,9 @@ impl Writer for Routed {
 }
 
 impl Writer for CrossShardCommand {
-    fn affected(&self, _: Effect) -> impl Iterator<Item = (u32, Bytes)> {
-        written(&self.request, &self.keys)
+    fn affected(&self, effect: Effect) -> impl Iterator<Item = (u32, Bytes)> {
+        let may = !matches!(effect, Effect::Deletes) || effect.is_possible(self.spec);
+        written(&self.request, if may { &self.keys } else { &[] })
     }
 }
 

@@ -76,6 +76,9 @@ impl AllShardsCommands {
         if matches!(spec.name, "flushall" | "flushdb" | "swapdb") {
             keyspace.refuse_shared(spec.name)?;
             self.blocking.wait_for_first_reads().await;
+            if spec.name != "swapdb" {
+                self.blocking.waiting().note_flush((spec.name == "flushdb").then_some(db));
+            }
         }
         let replies = match spec.name {
             _ if spec.flags.contains(Flags::BLOCKING) => writes.wait(shards, request, proto).await,
