@@ -39,6 +39,9 @@ def main():
         merge(merged, commands(int(port)))
     # weft checks the conditions of EXEC itself, whatever the servers' versions.
     merged["exec"] |= {"arity": -1, "keys": []}
+    # Valkey 9.2 has added an option to each of these.
+    for name in ("move", "sismember"):
+        merged[name]["arity"] = -3
     print(HEADER)
     for name in sorted(merged):
         print_row(merged[name], "    ")

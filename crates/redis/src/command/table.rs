@@ -252,7 +252,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         row("module|unload", 3, ADMIN | NO_ASYNC_LOADING | NOSCRIPT, NONE, &[], NO_TIPS),
     ]),
     row("monitor", 1, ADMIN | LOADING | NOSCRIPT | STALE, NONE, &[], NO_TIPS),
-    row("move", 3, FAST | WRITE, IN_KEYSPACE, &[one(1, RW | ACCESS | UPDATE)], NO_TIPS),
+    row("move", -3, FAST | WRITE, IN_KEYSPACE, &[one(1, RW | ACCESS | UPDATE)], NO_TIPS),
     row("mset", -3, DENYOOM | WRITE, IN_STRING, &[range(1, -1, 2, OW | UPDATE)], tips(Req::MultiShard, Resp::AllSucceeded, Deterministic)),
     row("msetex", -4, DENYOOM | MOVABLEKEYS | WRITE, IN_STRING, &[keynum(1, 0, 1, 2, OW | UPDATE)], tips(Req::MultiShard, Resp::AllSucceeded, Deterministic)),
     row("msetnx", -3, DENYOOM | WRITE, IN_STRING, &[range(1, -1, 2, OW | INSERT)], tips(Req::MultiShard, Resp::AggMin, Deterministic)),
@@ -329,7 +329,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     row("sinter", -2, READONLY, IN_SET, &[range(1, -1, 1, RO | ACCESS)], tips(Req::None, Resp::None, NondeterministicOrder)),
     row("sintercard", -3, MOVABLEKEYS | READONLY, IN_SET, &[counted(1, RO | ACCESS)], NO_TIPS),
     row("sinterstore", -3, DENYOOM | WRITE, IN_SET, &[one(1, OW | UPDATE), range(2, -1, 1, RO | ACCESS)], NO_TIPS),
-    row("sismember", 3, FAST | READONLY, IN_SET, &[one(1, RO)], NO_TIPS),
+    row("sismember", -3, FAST | READONLY, IN_SET, &[one(1, RO)], NO_TIPS),
     row("slaveof", 3, ADMIN | NO_ASYNC_LOADING | NOSCRIPT | STALE, NONE, &[], NO_TIPS),
     container("slowlog", -2, NONE, NONE, &[], NO_TIPS, &[
         row("slowlog|get", -2, ADMIN | LOADING | STALE, NONE, &[], tips(Req::AllNodes, Resp::None, Nondeterministic)),
