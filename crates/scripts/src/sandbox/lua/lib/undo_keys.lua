@@ -42,6 +42,9 @@ function undo_keys.ways(run, log, call)
 
   function ways.Bytes(name)
     local command, args, n = call.command, call.args, call.n
+    -- Redis 8.12 may turn the string into the type `bitmap`, which takes none of these commands. No script can read that setting.
+    local may_convert = (command == 'setbit' or command == 'bitfield') and (redis.REDIS_VERSION_NUM or 0) >= 0x080c00
+    if may_convert then return false end
     local length = may('sTRLEN', name) and ask('sTRLEN', name) or 0
     if length <= 1024 or not may('sETRANGE', name, 0, '') then return false end
     local function keep_bytes(from, count)
