@@ -13,13 +13,14 @@ mod lexer;
 mod mentions;
 mod optional;
 mod raises;
+mod receivers;
 #[cfg(test)]
 mod tests;
 mod tree;
 mod unproven;
 mod value;
 
-use self::flow::{Call, Tuple};
+use self::flow::Call;
 pub use self::key_set::KeySet;
 use self::key_set::KeyTemplates;
 use self::keys::{Name, Words, is_declared, name_of};
@@ -45,6 +46,8 @@ pub struct Analysis {
     dynamic_calls: Vec<DynamicCall>,
     /// It may call commands that neither its text nor its arguments name.
     computes_commands: bool,
+    /// It may use the reply to a PUBLISH that is none of `dynamic_calls`.
+    counts_receivers: bool,
     /// The keys that `commands` may use beside KEYS, or the first reason why no call of the script can be proven.
     names: Result<Vec<UsedKey>, Unproven>,
     /// The keys of the `commands` that write, and of those that need a value's content.
@@ -74,6 +77,7 @@ struct DynamicCall {
     /// The pieces of the command's name. Each is a constant, or an element of KEYS or ARGV at a fixed index.
     command: Vec<Piece<Vec<u8>>>,
     words: Words,
+    is_reply_used: bool,
 }
 
 /// A key that one call of a script may use.
@@ -101,6 +105,7 @@ impl Analysis {
             unknown: Vec::new(),
             dynamic_calls: Vec::new(),
             computes_commands: true,
+            counts_receivers: true,
             names: Err(Unproven::Syntax),
             written: KeyTemplates::default(),
             opened: KeyTemplates::default(),
@@ -113,8 +118,11 @@ impl Analysis {
         let Some(tree) = Tree::parse(code) else { return analysis };
         analysis.may_stop_early = tree.may_stop_early;
         analysis.unknown = unknown_commands(&tree);
-        let Some(calls) = flow::calls(&tree) else { return Self { names: Err(Unproven::Flow), ..analysis } };
+        let Some(calls) = flow::calls(&tree) else {
+            return Self { names: Err(Unproven::Flow), counts_receivers: receivers::may_be_counted(&tree), ..analysis };
+        };
         analysis.computes_commands = false;
+        analysis.counts_receivers = false;
         analysis.may_raise_table = raises::may_raise_table(&tree);
         let checks: usize = calls.iter().map(|Call { words, .. }| words.at(0).all().len() * words.size()).sum();
         analysis.names = if checks <= CHECKS_MAX { Ok(Vec::new()) } else { Err(Unproven::Limit) };
@@ -235,6 +243,11 @@ impl Analysis {
         self.may_call_one_of(PUBLISHING, call)
     }
 
+    /// Whether `call` may use the number of receivers of a message, if it publishes one.
+    pub fn may_count_receivers(&self, call: &Request) -> bool {
+        self.counts_receivers || self.may_resolve_to(PUBLISHING, Some(call), |dynamic| dynamic.is_reply_used)
+    }
+
     /// Whether `call` may read the server's clock to the microsecond.
     pub fn may_read_clock(&self, call: &Request) -> bool {
         self.may_call_one_of(&["time", "info"], Some(call))
@@ -258,17 +271,20 @@ impl Analysis {
     }
 
     fn may_call_one_of(&self, names: &[&str], call: Option<&Request>) -> bool {
-        if self.computes_commands || self.commands.iter().any(|spec| names.contains(&spec.name)) {
-            return true;
-        }
-        if self.dynamic_calls.is_empty() {
+        self.computes_commands || self.commands.iter().any(|spec| names.contains(&spec.name)) || self.may_resolve_to(names, call, |_| true)
+    }
+
+    /// Whether, in `call`, a dynamic call that `is_wanted` may have one of these `names`.
+    fn may_resolve_to(&self, names: &[&str], call: Option<&Request>, is_wanted: impl Fn(&DynamicCall) -> bool) -> bool {
+        let mut wanted = self.dynamic_calls.iter().filter(|dynamic| is_wanted(dynamic)).peekable();
+        if wanted.peek().is_none() {
             return false;
         }
         let Some(call) = call.filter(|call| call.argc() > 2) else { return true };
         let words = Vec::from_iter(call.args_from(3));
         let key_count = str::from_utf8(call.arg(2)).ok().and_then(|count| count.parse().ok());
         let Some((keys, args)) = key_count.and_then(|count| words.split_at_checked(count)) else { return true };
-        self.dynamic_calls.iter().any(|dynamic| match dynamic.resolve(keys, args) {
+        wanted.any(|dynamic| match dynamic.resolve(keys, args) {
             Ok(spec) => spec.is_some_and(|spec| names.contains(&spec.name)),
             Err(_) => true,
         })
@@ -276,16 +292,18 @@ impl Analysis {
 
     /// Adds a call of `command`.
     fn add_call(&mut self, command: &Value<'_>, call: &Call<'_>) -> Result<(), Unproven> {
-        let Call { words, required_args, is_unconditional } = call;
+        let Call { words, required_args, is_unconditional, is_reply_used } = call;
         let Some(name) = command.constant() else {
-            let added = self.add_dynamic_call(command, words);
+            let added = self.add_dynamic_call(command, call);
             self.computes_commands |= added.is_err();
+            self.counts_receivers |= added.is_err() && *is_reply_used;
             return added;
         };
         let Some(spec) = named(name) else {
             add_unknown(&mut self.unknown, name);
             return Err(Unproven::UnknownCommand);
         };
+        self.counts_receivers |= *is_reply_used && PUBLISHING.contains(&spec.name);
         if self.commands.iter().all(|other| other.name != spec.name) {
             self.commands.push(spec);
         }
@@ -321,7 +339,8 @@ impl Analysis {
         Ok(())
     }
 
-    fn add_dynamic_call(&mut self, command: &Value<'_>, words: &Tuple<'_>) -> Result<(), Unproven> {
+    fn add_dynamic_call(&mut self, command: &Value<'_>, call: &Call<'_>) -> Result<(), Unproven> {
+        let words = &call.words;
         let name = name_of(command).ok_or(Unproven::ComputedCommand)?;
         if name.is_prefix || name.pieces.iter().any(|piece| matches!(piece, Piece::Any(_))) {
             return Err(Unproven::ComputedCommand);
@@ -329,7 +348,7 @@ impl Analysis {
         if self.dynamic_calls.len() == DYNAMIC_CALLS_MAX || words.size().max(words.leading.len()) > DYNAMIC_VALUES_MAX {
             return Err(Unproven::Limit);
         }
-        self.dynamic_calls.push(DynamicCall { command: name.pieces, words: Words::of(words) });
+        self.dynamic_calls.push(DynamicCall { command: name.pieces, words: Words::of(words), is_reply_used: call.is_reply_used });
         Ok(())
     }
 }

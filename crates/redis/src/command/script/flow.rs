@@ -33,6 +33,8 @@ pub(super) struct Call<'a> {
     pub(super) required_args: Vec<u32>,
     /// Each run makes it, unless the script fails before.
     pub(super) is_unconditional: bool,
+    /// The script may use its reply.
+    pub(super) is_reply_used: bool,
 }
 
 /// Each call of a command. `None` if the script may make others too.
@@ -63,7 +65,8 @@ pub(super) fn calls<'a>(tree: &Tree<'a>) -> Option<Vec<Call<'a>>> {
     let required_args = |node| blocks.iter().filter(|block| block.nodes.contains(&node)).map(|block| block.argument).collect();
     let call = |(node, words)| {
         let is_unconditional = tree.unconditional_calls.binary_search(&node).is_ok();
-        Call { words, required_args: required_args(node), is_unconditional }
+        let is_reply_used = tree.statement_calls.binary_search(&node).is_err();
+        Call { words, required_args: required_args(node), is_unconditional, is_reply_used }
     };
     Some(flow.calls.into_iter().map(call).collect())
 }

@@ -224,3 +224,23 @@ fn it_tells_whether_a_script_may_raise_a_table() {
         assert!(Analysis::of(script.as_bytes()).may_raise_table(), "{script}");
     }
 }
+
+#[test]
+fn only_a_reply_that_is_used_counts_receivers() {
+    for (script, argument, counts) in [
+        ("redis.call('PUBLISH', 'c', 'm') return redis.call('GET', KEYS[1])", "", false),
+        ("local rcall = redis.call rcall('publish', 'c', 'm')", "", false),
+        ("return redis.call('PUBLISH', 'c', 'm')", "", true),
+        ("if redis.pcall('spublish', 'c', 'm') == 0 then return 1 end", "", true),
+        ("redis.call(ARGV[1], 'c', 'm')", "publish", false),
+        ("return redis.call(ARGV[1], 'c', 'm')", "publish", true),
+        ("return redis.call(ARGV[1], 'c', 'm')", "set", false),
+        ("return redis.call(cjson.decode(ARGV[1]), 'c', 'm')", "", true),
+        ("local all = _G.x redis.call('PUBLISH', 'c', 'm') return redis.call('GET', 'k')", "", false),
+        ("local all = _G.x redis.call('PUBLISH', 'c', 'm') return redis.call(ARGV[1], 'c', 'm')", "", true),
+        ("return pcall(redis.call, 'PUBLISH', 'c', 'm')", "", true),
+    ] {
+        let call = Request::new(&["EVAL", script, "1", "key", argument]);
+        assert_eq!(Analysis::of(script.as_bytes()).may_count_receivers(&call), counts, "{script} {argument}");
+    }
+}

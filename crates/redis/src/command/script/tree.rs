@@ -30,6 +30,8 @@ pub(super) struct Tree<'a> {
     pub(super) may_stop_early: bool,
     /// The calls that each run makes unless it fails, in order. They are in no block, and no `return`, `error` or `assert` precedes them.
     pub(super) unconditional_calls: Vec<NodeId>,
+    /// The calls that are statements, so that their results are dropped, in order.
+    pub(super) statement_calls: Vec<NodeId>,
 }
 
 /// An expression or a statement.
@@ -254,6 +256,7 @@ impl<'a, T: Iterator<Item = Token<'a>>> Parser<'a, T> {
     fn call_or_assignment(&mut self) -> Option<()> {
         let targets = self.list(Self::suffixed)?;
         if targets.len() == 1 && matches!(self.tree.nodes[targets[0]], Node::Call(..)) {
+            self.tree.statement_calls.push(targets[0]);
             return Some(());
         }
         self.require(b"=")?;
