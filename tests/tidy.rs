@@ -101,7 +101,7 @@ const LAYERS: &[(&str, &str)] = &[
     (
         "crates/copies/src/",
         "room copy copy::image profile command computed round partial_copy::hint partial_copy::wanted budget sent notes sandboxed worked \
-         computations call effects partial_copy search as_sent heard copy::written replay copy::trial copy::compute_shard copy::fetch group \
+         computations clocks call effects partial_copy search as_sent copy::written heard copy::trial replay copy::compute_shard copy::fetch group \
          sort steps muted_errors runs compute",
     ),
     (

@@ -143,7 +143,7 @@ fn a_cursor_passes_between_scripts_and_plain_commands() {
 /// Each run writes its draw to the servers' log. The first one must count.
 #[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
-fn chance_and_time_are_drawn_once() {
+fn chance_is_drawn_once() {
     let log = tempfile::NamedTempFile::new().unwrap();
     let shards = Shards::fixed_with(Flavor::Redis8, 3, &["--logfile", log.path().to_str().unwrap()]);
     let (weft, [a, b, c]) = (Weft::start(&shards), [0, 1, 2].map(|at| shards.key_on(at, "k")));
@@ -151,7 +151,6 @@ fn chance_and_time_are_drawn_once() {
     client.must_ok(&["MSET", &b, "0", &c, "0"]);
     let draws = [
         ("SADD", "math.random(1e9) .. math.random()"),
-        ("SADD", "table.concat(redis.call('TIME'))"),
         ("SADD", "redis.call('SRANDMEMBER', KEYS[1])"),
         ("SADD", "redis.call('SPOP', KEYS[1])"),
         ("SADD", "redis.setresp(3) or next(redis.call('SPOP', KEYS[1], 1).set)"),

@@ -269,8 +269,7 @@ fn an_added_shard_sends_the_key_events_of_the_others_or_is_refused() {
     let (weft, new) = (Weft::start(&shards), Server::start(Flavor::main(), &[]));
     weft.client().must_ok("CONFIG SET notify-keyspace-events Eg");
     new.client().must_ok("ACL SETUSER default -config|set");
-    let refusal = Operator::of(&shards).must_fail(&format!("reshard {}", add(&new)));
-    assert!(refusal.contains("set its `notify-keyspace-events` to `Eg`"), "{refusal}");
+    Operator::of(&shards).must_fail(&format!("reshard {}", add(&new)), "set its `notify-keyspace-events` to `Eg`");
 
     new.client().must_ok("ACL SETUSER default +config|set");
     must_reshard(&weft, &add(&new));

@@ -11,6 +11,7 @@ mod isolation;
 mod later_servers;
 mod modes;
 mod proofs;
+mod receivers;
 mod refusal;
 mod search;
 mod undo;

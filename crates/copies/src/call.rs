@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use weft_redis::command::{self, Flags, Keys, Part, Touch, Writes, is_harmless_write};
-use weft_redis::resp::{Proto, Request, Value, is_option};
+use weft_redis::resp::{Proto, Request, Value, is_option, parse_integer};
 use weft_shards::upstream::give_way;
 use weft_txn::ExecError;
 use weft_txn::protocol::packed::Packed;
 
 use crate::command::CrossShardCommand;
-use crate::copy::image::{Name, Words};
+use crate::copy::image::{Content, Image, Name, Words};
 use crate::notes::CUT;
 use crate::partial_copy::hint::CallId;
 use crate::worked::Worked;
@@ -38,6 +38,8 @@ pub(super) struct Call {
     pub(super) may_ask: bool,
     /// For an intersection or a difference, the look at the source that has every member of the result.
     pub(super) driver: Option<(Bytes, Words)>,
+    /// The value from which it can be [repeated](crate::replay), if the run has noted that.
+    pub(super) derived: Option<Option<Image>>,
 }
 
 /// The calls of a run in their order. They are read one at a time, because a [`Call`] takes several times the memory of its note.
@@ -88,7 +90,8 @@ impl<'a> Calls<'a> {
                 let written = command.written().map(|(place, key)| (place.db, request.bytes().slice_ref(key))).collect();
                 let reply = self.worked.filter(|_| command.writes()).and_then(|worked| worked.replies.get(index));
                 let replies = [reply, self.looks.get(&index)];
-                return Ok(Some(Call::new((index, Bytes::new()), request.clone(), command.db, self.proto, [touched, written], replies)));
+                let call = Call::new((index, Bytes::new()), request.clone(), command.db, self.proto, [touched, written], replies);
+                return Ok(Some(Call { derived: self.worked.and_then(|worked| worked.derived.get(&index).cloned()), ..call }));
             }
         }
     }
@@ -113,18 +116,23 @@ impl Call {
         let [reply, look] = replies.map(|frame| frame.and_then(|frame| Value::parse(frame).ok()).unwrap_or(Value::Null));
         let (keys, frame) = (keys.iter().map(|key| key.index as usize).collect(), replies[0].cloned().unwrap_or_default());
         let touch = Touch::of(name.as_bytes());
-        Self { id, name, touch, request, db, proto, keys, touched, written, reply, frame, look, may_ask, driver: None }
+        Self { id, name, touch, request, db, proto, keys, touched, written, reply, frame, look, may_ask, driver: None, derived: None }
     }
 
     /// Reads a `note` of `calls.lua`.
     fn noted(id: CallId, db: u32, note: &Bytes) -> Option<Self> {
         let mut note = note.clone();
         let prefix = Packed::read(&mut note, b"")?.text()?;
-        let [version, words, touched, written, reply, look] = std::array::from_fn(|_| Packed::read(&mut note, &prefix));
+        let [version, words, touched, written, reply, look, derived] = std::array::from_fn(|_| Packed::read(&mut note, &prefix));
         let proto = if matches!(version?, Packed::Number(3)) { Proto::Resp3 } else { Proto::Resp2 };
         let words = words?.texts().filter(|words| !words.is_empty())?;
         let keys = [touched?.texts()?, written?.texts()?].map(|keys| keys.into_iter().map(|key| (db, key)).collect());
-        Some(Self::new(id, Request::new(&words), db, proto, keys, [Some(&reply?.reply()), Some(&look?.reply())]))
+        let derived = match &derived?.texts()?[..] {
+            [_, payload] if payload.is_empty() => Some(None),
+            [expires, payload] => Some(Image::new(Content::Dump(payload.clone()), parse_integer(expires)?.max(0))),
+            _ => None,
+        };
+        Some(Self { derived, ..Self::new(id, Request::new(&words), db, proto, keys, [Some(&reply?.reply()), Some(&look?.reply())]) })
     }
 
     /// Whether this call of `command` stays right if a shard evicts its locks.

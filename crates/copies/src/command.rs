@@ -47,8 +47,12 @@ pub struct CrossShardCommand {
     pub(crate) is_straight_line: bool,
     /// See [`Analysis::may_stop_early`].
     pub(crate) may_stop_early: bool,
+    /// See [`Analysis::may_count_receivers`].
+    pub(crate) counts_receivers: bool,
     /// What its runs have drawn by chance and from the clock, for the next one to repeat. Its clones share that.
     pub(crate) draws: Rc<RefCell<Vec<u8>>>,
+    /// It only builds a value that the next command stores again, so subscribers are not to hear of it.
+    pub(crate) is_unheard: bool,
     /// Whether a client monitors what the script calls.
     pub is_monitored: bool,
     /// The script's questions about all keys, as the sandbox names them, and the answers.
@@ -74,7 +78,9 @@ impl CrossShardCommand {
             only_sets: false,
             is_straight_line: false,
             may_stop_early: false,
+            counts_receivers: false,
             draws: Rc::default(),
+            is_unheard: false,
             is_monitored: false,
             views: Vec::new(),
             caller: None,
@@ -101,6 +107,7 @@ impl CrossShardCommand {
         let sets = |spec: &&CommandSpec| matches!(spec.name, "set" | "setex" | "psetex" | "mset");
         self.only_sets = analysis.commands().is_some_and(|commands| commands.iter().all(sets));
         self.may_stop_early = analysis.may_stop_early();
+        self.counts_receivers = analysis.may_publish(Some(&self.request)) && analysis.may_count_receivers(&self.request);
         self.is_straight_line = analysis.is_straight_line();
         if !Optimization::Proofs.is_allowed() {
             return;

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use tokio::sync::Semaphore;
 use weft_metrics::Limit;
 use weft_redis::resp::error_reply;
+use weft_routing::route::Place;
 use weft_routing::slot_map::ShardId;
 use weft_scripts::sandbox::{SandboxedScript, on_copies};
 use weft_txn::chain::Guarded;
@@ -52,6 +53,11 @@ impl Computations {
     pub(crate) async fn load_due_sandbox(&self, shard: ShardId) {
         let Some(Due { source, is_checked, demand }) = self.sent.due.borrow_mut().remove(&shard) else { return };
         Box::pin(self.loader.load(&self.shards, shard, &demand, || on_copies(&source, is_checked, false))).await;
+    }
+
+    /// By how much the clock of the shard of `place` is ahead of weft's. 0 if all shards agree on the time.
+    pub(crate) fn clock_ahead_ms(&self, place: Place) -> i64 {
+        if self.shards.abilities().clocks_differ { self.shards.clock_ahead_ms(place) } else { 0 }
     }
 
     pub(crate) fn within_bytes(&self, sizes: impl Iterator<Item = usize>) -> Result<(), ExecError> {

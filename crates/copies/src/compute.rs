@@ -59,7 +59,8 @@ impl Computations {
             }
             let commands = steps.commands(self)?;
             give_way_after(commands.iter().map(|command| command.keys.len()).sum()).await;
-            let (items, job) = (items(&commands, watch.as_ref(), steps.search), Job { commands: &commands, proto, tries: tries as usize });
+            let job = Job { commands: &commands, proto, tries: tries as usize };
+            let items = items(&commands, watch.as_ref(), steps.search, |place| self.clock_ahead_ms(place));
             give_way_after(items.len()).await;
             // Without keys there is nothing to hold.
             let has_keys = watch.is_some() || !steps.as_sent.is_empty() || commands.iter().any(|command| !command.keys.is_empty());
@@ -195,7 +196,10 @@ impl Computations {
         let shared = if is_group { writes::shared(items, &review) } else { Vec::new() };
         let mut changes = written::changes(items, &worked, review, steps.search.by_value || self.shards.abilities().evicts).await;
         if is_group {
-            writes::refuse_hidden(steps.search, job.commands, &shared, &changes, &heard, &replay)?;
+            writes::refuse_hidden(steps.search, &shared, &changes, &heard, &replay)?;
+        }
+        if !heard.shards.is_empty() {
+            Box::pin(heard.refuse_false_events(&self.shards, job.commands, &changes, &replay)).await?;
         }
         self.refuse_eviction(steps.search, changes.iter().map(|change| (change.item.place, change.staged_bytes()))).await?;
         self.try_out(&mut changes, &worked).await?;
@@ -214,7 +218,7 @@ impl Computations {
 }
 
 /// The keys of `commands` to fetch, each once and in the order of their places.
-fn items(commands: &[CrossShardCommand], watch: Option<&Watch>, search: &mut Search) -> Vec<Item> {
+fn items(commands: &[CrossShardCommand], watch: Option<&Watch>, search: &mut Search, clock_ahead_ms: impl Fn(Place) -> i64) -> Vec<Item> {
     let mut uses: BTreeMap<(Place, Bytes), (bool, Need)> = BTreeMap::new();
     for command in commands {
         for (position, (place, key, write)) in command.locked_keys().enumerate() {
@@ -228,7 +232,11 @@ fn items(commands: &[CrossShardCommand], watch: Option<&Watch>, search: &mut Sea
     watched.extend(search.conditions.iter().map(|condition| (condition.place, &condition.key[..])));
     let item = |((place, key), (write, need)): ((Place, Bytes), (bool, Need))| {
         let is_watched = watched.contains(&(place, &key[..]));
-        (need > Need::Nothing).then(|| Item { is_opaque: need < Need::Value, ..Item::new(place, key.clone(), write, is_watched) })
+        (need > Need::Nothing).then(|| Item {
+            is_opaque: need < Need::Value,
+            clock_ahead_ms: clock_ahead_ms(place),
+            ..Item::new(place, key.clone(), write, is_watched)
+        })
     };
     uses.into_iter().filter_map(item).collect()
 }

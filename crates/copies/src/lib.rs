@@ -18,6 +18,7 @@
 //!
 //! `written` tells which keys go back, by what the commands have done. `trial` has their servers try these values before the decision.
 //! `as_sent` tells which plain commands of a transaction with scripts need no copies, and `replay` gives subscribers the events of the others.
+//! `clocks` keeps times to live and the replies to TIME true.
 //!
 //! `compute_shard` builds that MULTI and reads its result. It also handles a server with full memory, which accepts the commands but no
 //! MULTI. The [sandbox](weft_scripts::sandbox) shows a script the clients' names of the keys, and confines the script to them. [`Search`] finds out what to
@@ -34,6 +35,7 @@
 mod as_sent;
 mod budget;
 mod call;
+mod clocks;
 mod command;
 mod computations;
 mod compute;

@@ -7,29 +7,34 @@
 //! - Before them, a RESTORE without REPLACE brings back a small value that has vanished. It fails while the key exists.
 //! - After them, a PEXPIREAT with NX gives such a key its expiry. It changes nothing if the key has one.
 //!
-//! Neither causes a notification unless the key has vanished. [`fields`] does the same for the fields of a hash. A key whose writes might have
-//! another result at commit is left out, and [commits as usual](crate::copy::written). So are the keys that are computed from it.
+//! Neither causes a notification unless the key has vanished. [`fields`] does the same for the fields of a hash. Each write has one key: a
+//! command that computes on others is [`derived`] from its result. If weft cannot repeat a write, its key is left out. That key then
+//! [commits as usual](crate::copy::written), unless a client [would hear that](crate::heard).
 
+pub(crate) mod derived;
 mod fields;
+mod modules;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::replace;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use weft_redis::command::{self, Effect, Flags, Part, ValueType};
+use weft_redis::command::{self, Access, DERIVING, Effect, Flags, KeyRef, Keys, Part, ValueType};
 use weft_redis::dump::{self, Format};
 use weft_redis::resp::Request;
-use weft_routing::route::{self, Routed};
+use weft_routing::route::{self, Place, Routed};
 use weft_shards::upstream::{give_way, reply_room};
-use weft_txn::{ExecError, Shards};
+use weft_txn::ExecError;
 
+use self::derived::Derivation;
 use self::fields::{ExpiringFields, FieldExpiry, on_fields};
-use crate::call::{Call, Calls};
+use crate::call::{Call, Calls, HUGE};
+use crate::clocks::Conversion;
 use crate::command::CrossShardCommand;
 use crate::computations::Computations;
-use crate::copy::image::{Image, Item, Name, on_key, with_key};
-use crate::copy::written::{FAR_MS, Outcome, Replay, may_hide_fields, with_reply_ignored};
+use crate::copy::image::{Image, Item, Name, digits, with_key};
+use crate::copy::written::{Change, FAR_MS, Outcome, Replay, may_hide_fields, with_reply_ignored};
 use crate::effects::Effects;
 use crate::notes::CUT;
 use crate::partial_copy::Review;
@@ -48,8 +53,16 @@ struct Log<'a> {
     evicts: bool,
     /// The hashes that had expiring fields before the run, or have after it.
     hashes: BTreeMap<Name, Hash>,
+    /// The keys that may have expiring elements which weft cannot read.
+    unreadable: BTreeSet<Name>,
+    /// The keys that have got an expiry which may have passed during the run.
+    fleeting: BTreeSet<Name>,
     writes: Vec<Write>,
+    /// The keys that the calls may have written, and those among them that commit as usual.
+    written: BTreeSet<Name>,
     left_out: BTreeSet<Name>,
+    /// The run has not noted a value that a call has derived.
+    lacks_values: bool,
 }
 
 struct Hash {
@@ -59,20 +72,23 @@ struct Hash {
     written: BTreeSet<Bytes>,
 }
 
-/// One command at commit.
+/// What one call has done to one key.
 struct Write {
     /// The index of the client's command.
     writer: usize,
     action: Action,
-    /// The keys that it writes, and those that it only reads.
-    written: Vec<Name>,
-    read: Vec<Name>,
+    key: Name,
+    /// A full server refuses the call.
+    needs_memory: bool,
 }
 
 enum Action {
     Run(Request),
-    /// Sets a time to live that has outlasted the run. It has the milliseconds, unless the call has named a point in time.
+    /// Sets a time to live. It has the milliseconds, unless the call has named a point in time after the run.
     Expire(Option<i64>),
+    Derive(Box<Derivation>),
+    /// Ends the key as the source of a RENAME.
+    RenameAway,
 }
 
 /// A time to live, as a call has set it.
@@ -82,7 +98,7 @@ enum Expiry {
     Passed,
     /// At this time, which is after the run.
     At(i64),
-    /// After so many milliseconds, which are more than the run has taken.
+    /// After so many milliseconds.
     After(i64),
 }
 
@@ -90,11 +106,11 @@ impl Computations {
     /// Whether it is worth asking the shards of `job` for subscribers. Scripts that need no other participant must have the events that
     /// they would have in place, also if notifications were switched on since the last probe.
     pub(super) fn may_replay(&self, search: &Search, job: Job<'_>) -> bool {
-        if !job.commands.iter().any(CrossShardCommand::is_script) {
-            return false;
+        if search.is_for_scripts || search.has_subscribers || self.shards.abilities().may_notify {
+            return true;
         }
         let places = job.commands.iter().flat_map(CrossShardCommand::places);
-        search.is_for_scripts || self.shards.abilities().may_notify || !route::are_several(places)
+        job.commands.iter().any(CrossShardCommand::is_script) && !route::are_several(places)
     }
 
     /// The writes that commit as they were called, of the run of `job` on `items` that has `worked`.
@@ -109,53 +125,85 @@ impl Computations {
         worked: &Worked,
         review: &Review,
     ) -> Round<Replay> {
-        let evicts = self.shards.abilities().evicts;
-        let places = items.iter().map(|item| &item.place).chain(&search.watched);
-        // Only whole values can commit across the shards of a cache, which may evict the locks.
-        if search.by_value || evicts && route::are_several(places) {
+        let Some((began_ms, now_ms)) = worked.began_ms.zip(worked.now_ms).filter(|_| !search.by_value) else {
             return Ok(Replay::default());
-        }
-        let Some((began_ms, now_ms)) = worked.began_ms.zip(worked.now_ms) else { return Ok(Replay::default()) };
-        if !search.is_group && worked.has_cut_notes() && !replace(&mut search.notes_all_writes, true) {
-            return Err(Setback::More);
-        }
+        };
         // The notes and the values are in memory once already.
         let bytes = worked.written_bytes() + items.iter().map(Item::bytes).sum::<usize>();
         reply_room::can_afford((1 + room::COPIES) * bytes).ok_or(Setback::NoRoom)?;
-        let has_one_version = has_one_version(&self.shards);
-        let mut log = Log {
-            keys: BTreeMap::new(),
-            period: began_ms..=now_ms,
-            evicts,
-            hashes: BTreeMap::new(),
-            writes: Vec::new(),
-            left_out: BTreeSet::new(),
-        };
-        for (item, after) in items.iter().zip(&worked.after) {
-            let has_expired = item.expires_ms().is_some_and(|expires_ms| expires_ms <= now_ms);
-            if has_expired && job.tries == 0 {
-                return Err(Setback::Again);
-            }
-            // Another version may lack an option, or compute other digits.
-            let has_other_version = !has_one_version && !item.is_opaque && worked.version != Some(item.version);
-            let after = after.as_ref().and_then(Option::as_ref);
-            if has_expired || has_other_version || log.add_fields(item, after).is_none() {
-                log.left_out.insert(item.name());
-            }
-            log.keys.insert(item.name(), (item, after));
-        }
+        let mut log = Log::new(items, worked, began_ms..=now_ms, self.shards.abilities().evicts);
         let mut calls = Calls::of(job.commands, job.proto, Some(worked), &worked.looks);
         while let Some(call) = calls.next(|_| false).await? {
-            if log.add(&call, review).is_none() {
-                log.left_out.extend(call.written);
+            if !job.commands[call.id.0].is_unheard && log.add(&call, review).is_none() {
+                log.left_out.extend(call.written.iter().cloned());
+            }
+            log.written.extend(call.written);
+        }
+        if (log.lacks_values || worked.has_cut_notes()) && !search.is_group && !replace(&mut search.notes_all_writes, true) {
+            return Err(Setback::More);
+        }
+        let soon_ms = self.shards.config.latest_commit().as_millis() as i64;
+        for item in items.iter().filter(|item| log.written.contains(&item.name())) {
+            let left_ms = item.expires_ms().zip(worked.now_at(item)).map_or(i64::MAX, |(expires_ms, now_ms)| expires_ms - now_ms);
+            if left_ms <= 0 && job.tries < EXPIRY_TRIES_MAX {
+                return Err(Setback::Again);
+            }
+            // A large value that vanishes before commit stays gone, as it does without subscribers.
+            let is_whole = item.partial_copy.is_none() && !item.is_opaque;
+            if left_ms <= 0 || left_ms < soon_ms && is_whole && revival(item).is_none() {
+                log.left_out.insert(item.name());
             }
         }
-        log.leave_out_dependents();
-        Ok(log.replay().await?)
+        log.writes.retain(|write| !log.left_out.contains(&write.key));
+        self.try_derived(&mut log, Conversion::of(job.commands, items, worked), worked).await?;
+        Ok(log.replay(worked, |place| self.unused_name(place)).await?)
+    }
+
+    /// Prepares the values that the writes of `log` have derived for their shards, and asks those whether they can take them.
+    async fn try_derived(&self, log: &mut Log<'_>, conversion: Option<Conversion>, worked: &Worked) -> Round<()> {
+        let (mut changes, mut derivations) = (Vec::new(), Vec::new());
+        for Write { action, key, .. } in &mut log.writes {
+            let Action::Derive(derivation) = action else { continue };
+            let (item, _) = log.keys[&*key];
+            if let Some((conversion, value)) = conversion.as_ref().zip(derivation.value.as_mut()) {
+                conversion.apply(value, item);
+            }
+            changes.push(Change { item, after: derivation.value.take(), effects: None, writers: Vec::new() });
+            derivations.push(derivation);
+        }
+        self.try_out(&mut changes, worked).await?;
+        for (derivation, change) in derivations.into_iter().zip(changes) {
+            derivation.value = change.after;
+        }
+        Ok(())
     }
 }
 
-impl Log<'_> {
+impl<'a> Log<'a> {
+    /// For the run on `items` that has `worked` in this `period`, before any of its calls.
+    fn new(items: &'a [Item], worked: &'a Worked, period: RangeInclusive<i64>, evicts: bool) -> Self {
+        let mut log = Self {
+            keys: BTreeMap::new(),
+            period,
+            evicts,
+            hashes: BTreeMap::new(),
+            unreadable: BTreeSet::new(),
+            fleeting: BTreeSet::new(),
+            writes: Vec::new(),
+            written: BTreeSet::new(),
+            left_out: BTreeSet::new(),
+            lacks_values: false,
+        };
+        for (item, after) in items.iter().zip(&worked.after).filter(|(item, _)| item.write) {
+            let after = after.as_ref().and_then(Option::as_ref);
+            if log.add_fields(item, after).is_none() {
+                log.unreadable.insert(item.name());
+            }
+            log.keys.insert(item.name(), (item, after));
+        }
+        log
+    }
+
     /// Notes the expiring fields of `item`, whose copy was `after` in the end. `None` if it may have expiring elements that weft cannot read.
     fn add_fields(&mut self, item: &Item, after: Option<&Image>) -> Option<()> {
         if item.copy.iter().filter_map(|copy| dump::format(copy.dump()?)).any(Format::is_unknown) {
@@ -170,26 +218,21 @@ impl Log<'_> {
 
     /// Adds the writes of `call`. `None` if no commands do the same.
     fn add(&mut self, call: &Call, review: &Review) -> Option<()> {
-        let writer = call.id.0;
         let is_write = |name: &Name| command::effect(&call.request, &call.frame, &name.1) > Effect::Nothing;
-        if is_repeatable_module_write(call) {
-            let written = Vec::from_iter(call.written.iter().filter(|name| is_write(name)).cloned());
-            if !written.is_empty() {
-                self.writes.push(Write { writer, action: Action::Run(call.request.clone()), written, read: Vec::new() });
-            }
+        // A cut note also stands for calls with other replies.
+        if !call.written.iter().any(|name| call.id.1 == CUT || is_write(name)) {
             return Some(());
+        }
+        if DERIVING.contains(&call.name) {
+            return self.add_derivation(call);
+        }
+        if let Some(requests) = modules::requests(call) {
+            return requests.into_iter().try_for_each(|request| self.push(call, (call.db, request.arg_bytes(1)), Action::Run(request)));
         }
         let mut keys = Vec::from_iter(call.keys.iter().map(|at| (*at, (call.db, call.request.arg_bytes(*at)))));
         // weft may not know where the keys of a call are, or one may be in another database.
         if !call.written.is_subset(&keys.iter().map(|(_, name)| name.clone()).collect()) {
             return None;
-        }
-        if computes_from_keys(call) {
-            if call.written.iter().any(is_write) {
-                let (written, read) = keys.into_iter().map(|(_, name)| name).partition(|name| call.written.contains(name));
-                self.writes.push(Write { writer, action: Action::Run(call.request.clone()), written, read });
-            }
-            return Some(());
         }
         if (call.touch.kind, call.touch.part) == (ValueType::List, Part::Move) {
             // A server notifies of the push first.
@@ -198,16 +241,53 @@ impl Log<'_> {
         let mut seen = BTreeSet::new();
         for (at, name) in keys {
             // Only MSET does more for a key that it names twice.
-            let is_new = seen.insert(name.clone()) || call.is_among("mset msetnx");
-            if is_new && call.written.contains(&name) && is_write(&name) {
-                let actions = self.actions(call, at, &name, review)?;
-                let write = |action| Write { writer, action, written: vec![name.clone()], read: Vec::new() };
-                self.writes.extend(actions.into_iter().map(write));
-                if let (ValueType::Hash, Some(hash)) = (call.touch.kind, self.hashes.get_mut(&name)) {
-                    hash.written.extend(call.elements()?.map(Bytes::copy_from_slice));
-                }
+            let is_new = seen.insert(name.clone()) || call.is_among("mset msetex msetnx");
+            if !is_new || !call.written.contains(&name) || !is_write(&name) {
+                continue;
+            }
+            if self.unreadable.contains(&name) && matches!(call.touch.kind, ValueType::Hash | ValueType::Set) {
+                return None;
+            }
+            for action in self.actions(call, at, &name, review)? {
+                self.push(call, name.clone(), action)?;
+            }
+            if let (ValueType::Hash, Some(hash)) = (call.touch.kind, self.hashes.get_mut(&name)) {
+                hash.written.extend(call.elements()?.map(Bytes::copy_from_slice));
             }
         }
+        Some(())
+    }
+
+    /// Adds `call`, which has derived a key from others.
+    fn add_derivation(&mut self, call: &Call) -> Option<()> {
+        let is_rename = call.touch.part == Part::Rename;
+        let key = if is_rename { (call.db, call.request.arg_bytes(2)) } else { call.written.last()?.clone() };
+        if !is_rename && call.written.len() > 1 {
+            return None;
+        }
+        // The run has noted the source only after the search has overwritten it.
+        if call.name.starts_with("geo") && call.keys.iter().all(|at| call.arg(*at) == key.1) {
+            return self.push(call, key, Action::Run(call.request.clone()));
+        }
+        let derivation = Derivation::of(call);
+        self.lacks_values |= derivation.is_none();
+        if is_rename {
+            self.push(call, (call.db, call.request.arg_bytes(1)), Action::RenameAway)?;
+        }
+        self.push(call, key, Action::Derive(Box::new(derivation?)))
+    }
+
+    /// Adds what `call` has done to `key`. `None` if it is unknown what the call has found there.
+    fn push(&mut self, call: &Call, key: Name, action: Action) -> Option<()> {
+        if !self.keys.contains_key(&key) || self.fleeting.contains(&key) {
+            return None;
+        }
+        if matches!(action, Action::Expire(Some(time_ms)) if time_ms <= self.period.end() - self.period.start()) {
+            self.fleeting.insert(key.clone());
+        }
+        // weft may not have learnt the write of a module.
+        let needs_memory = command::named(call.name.as_bytes()).is_none_or(|spec| spec.flags.contains(Flags::DENYOOM));
+        self.writes.push(Write { writer: call.id.0, action, key, needs_memory });
         Some(())
     }
 
@@ -221,7 +301,8 @@ impl Log<'_> {
         let action = match call.name {
             "del" | "unlink" => run(&[call.arg(0)]),
             "mset" | "msetnx" => run(&[b"SET", call.arg(at + 1)]),
-            "set" => return self.set(call, key),
+            "set" => return self.set(call, key, call.arg(2), 3),
+            "msetex" => return self.set(call, key, call.arg(at + 1), 2 + 2 * call.keys.len()),
             "setex" => return Some(vec![run(&[b"SET", call.arg(3)]), self.expiry(call, key, b"ex", 2)?]),
             "psetex" => return Some(vec![run(&[b"SET", call.arg(3)]), self.expiry(call, key, b"px", 2)?]),
             "getex" if call.is(2, "persist") => run(&[b"PERSIST"]),
@@ -233,6 +314,13 @@ impl Log<'_> {
             "hsetex" if call.is(call.behind(2, "nx xx fnx fxx keepttl"), "fields") => Action::Run(call.request.clone()),
             "hgetex" if call.is(2, "persist") => Action::Run(call.request.clone()),
             _ if call.is_among(REPEATABLE) => Action::Run(call.request.clone()),
+            "xclaim" if call.integer(4)? > 0 => {
+                // No reply tells which deliveries of deleted entries it has ended. A claim for which no entry is idle enough ends just those.
+                let idle = digits(HUGE);
+                let head = [&b"XCLAIM"[..], call.arg(2), call.arg(3), &idle];
+                let ending = run(&Vec::from_iter(head.into_iter().chain(call.args(5).take(call.claim()? - 5))));
+                return Some([ending].into_iter().chain(Effects::of_call(call, key, None, false)?.into_iter().map(Action::Run)).collect());
+            }
             _ => {
                 let trims_to = review.effects.get(name).and_then(|effects| effects.trims_to.get(&call.id));
                 let is_whole = self.keys.get(name)?.0.partial_copy.is_none();
@@ -243,22 +331,25 @@ impl Log<'_> {
         Some(vec![action])
     }
 
-    /// What `call`, a SET, has done to `key`.
-    fn set(&self, call: &Call, key: &[u8]) -> Option<Vec<Action>> {
+    /// What `call`, a SET or MSETEX of `value` with its options from position `at` on, has done to `key`.
+    fn set(&self, call: &Call, key: &[u8], value: &[u8], mut at: usize) -> Option<Vec<Action>> {
         let is_stored = command::effect(&call.request, &call.frame, key) == Effect::Written;
         if !is_stored {
-            // With GET, the reply does not tell whether a comparison of values has succeeded.
+            // With GET, the reply does not tell whether a comparison of values has succeeded. It has the same result at commit.
             let has = |options| (3..call.argc()).any(|at| call.is(at, options));
-            return (!has("get") || !has(COMPARISONS)).then(Vec::new);
+            return Some(Vec::from_iter((has("get") && has(COMPARISONS)).then(|| Action::Run(call.request.clone()))));
         }
-        let mut words = vec![&b"SET"[..], call.arg(2)];
+        let mut words = vec![&b"SET"[..], value];
         let mut expiry = None;
-        let mut at = 3;
         while at < call.argc() {
             if call.is(at, "keepttl") {
                 words.push(call.arg(at));
             } else if call.is(at, "ex px exat pxat") {
-                expiry = Some(self.expiry(call, key, call.arg(at), at + 1)?);
+                match self.read_expiry(call, call.arg(at), at + 1)? {
+                    // Some servers leave such a key to expire later, and others delete it.
+                    Expiry::Passed => words.extend([&b"PXAT"[..], b"1"]),
+                    _ => expiry = Some(self.expiry(call, key, call.arg(at), at + 1)?),
+                }
                 at += 1;
             } else if call.is(at, COMPARISONS) {
                 at += 1;
@@ -273,8 +364,6 @@ impl Log<'_> {
     /// The expiry that `call` has given `key` by its word number `at`.
     fn expiry(&self, call: &Call, key: &[u8], unit: &[u8], at: usize) -> Option<Action> {
         match self.read_expiry(call, unit, at)? {
-            // A SET leaves such a key to expire later, where the other commands delete it.
-            Expiry::Passed if call.name == "set" => None,
             Expiry::Passed => Some(Action::Run(with_key(&["PEXPIRE", "0"], key))),
             Expiry::At(_) => Some(Action::Expire(None)),
             Expiry::After(time_ms) => Some(Action::Expire(Some(time_ms))),
@@ -290,6 +379,7 @@ impl Log<'_> {
         let (command, time_ms) = match self.read_expiry(call, &unit, at)? {
             Expiry::Passed => ("HPEXPIRE", 0),
             Expiry::At(time_ms) => ("HPEXPIREAT", time_ms),
+            Expiry::After(time_ms) if time_ms <= self.period.end() - self.period.start() => return None,
             Expiry::After(time_ms) if time_ms < IMMINENT_MS => ("HPEXPIRE", time_ms),
             Expiry::After(time_ms) => {
                 // The scripts may have read the exact time, which the fields show unless later calls have changed them all.
@@ -302,85 +392,33 @@ impl Log<'_> {
         Some(store.into_iter().chain([expire]).map(Action::Run).collect())
     }
 
-    /// The time in the word number `at` of `call`. `unit` is as in the options of SET. `None` if it may have passed during the run.
+    /// The time in the word number `at` of `call`. `unit` is as in the options of SET. `None` if it is a point during the run.
     fn read_expiry(&self, call: &Call, unit: &[u8], at: usize) -> Option<Expiry> {
         let unit = unit.to_ascii_lowercase();
         let number: i64 = str::from_utf8(call.arg(at)).ok()?.parse().ok()?;
         let time_ms = number.checked_mul(if unit.starts_with(b"p") { 1 } else { 1000 })?;
         let is_absolute = unit.ends_with(b"at");
-        let has_passed = if is_absolute { time_ms < *self.period.start() } else { time_ms <= 0 };
+        let has_passed = if is_absolute { time_ms <= *self.period.start() } else { time_ms <= 0 };
         if has_passed {
             return Some(Expiry::Passed);
         }
         if is_absolute {
             return (time_ms > *self.period.end()).then_some(Expiry::At(time_ms));
         }
-        (time_ms > self.period.end() - self.period.start()).then_some(Expiry::After(time_ms))
+        Some(Expiry::After(time_ms))
     }
 
-    /// The keys of the commands that have several.
-    fn joined(&self) -> BTreeSet<Name> {
-        self.writes.iter().filter(|write| write.keys().count() > 1).flat_map(Write::keys).cloned().collect()
-    }
-
-    /// Leaves out the keys that a command computes from others, unless it will find those as in the run.
-    fn leave_out_dependents(&mut self) {
-        let joined = self.joined();
-        let mut users: BTreeMap<&Name, Vec<&Write>> = BTreeMap::new();
-        let mut pending = Vec::from_iter(&self.left_out);
-        for write in &self.writes {
-            write.keys().filter(|name| joined.contains(name)).for_each(|name| users.entry(name).or_default().push(write));
-            if !self.is_repeatable(write, &joined) {
-                pending.extend(&write.written);
-            }
-        }
-        let mut left_out = BTreeSet::new();
-        while let Some(name) = pending.pop() {
-            left_out.insert(name.clone());
-            pending.extend(users.remove(name).into_iter().flatten().flat_map(|write| &write.written));
-        }
-        self.left_out = left_out;
-    }
-
-    /// Whether `write` can run at commit, if all writes of its keys do.
-    fn is_repeatable(&self, write: &Write, joined: &BTreeSet<Name>) -> bool {
-        let items: Option<Vec<&Item>> = write.keys().map(|name| Some(self.keys.get(name)?.0)).collect();
-        let Some(items) = items else { return false };
-        let is_writable = write.written.iter().all(|name| self.keys[name].0.write);
-        if !is_writable || items.iter().any(|item| item.place != items[0].place) {
-            return false;
-        }
-        if !write.keys().any(|name| joined.contains(name)) {
-            // A large value that vanishes before commit stays gone, as it does without subscribers.
-            let is_whole = items[0].partial_copy.is_none() && !items[0].is_opaque;
-            return !is_whole || self.is_there_at_commit(items[0]);
-        }
-        // A point in time may pass before commit, and another key would then be computed from an absent key or field.
-        let has_expiring_fields = write.keys().any(|name| self.hashes.contains_key(name));
-        !has_expiring_fields && !matches!(write.action, Action::Expire(None)) && items.iter().all(|item| self.is_there_at_commit(item))
-    }
-
-    fn is_there_at_commit(&self, item: &Item) -> bool {
-        !self.may_vanish(item) || revival(item).is_some()
-    }
-
-    fn may_vanish(&self, item: &Item) -> bool {
-        item.copy.is_some() && (self.evicts || item.expires_ms().is_some())
-    }
-
-    /// The commands for the keys that are not left out.
-    async fn replay(mut self) -> Result<Replay, ExecError> {
-        let joined = self.joined();
-        self.writes.retain(|write| !write.written.iter().any(|name| self.left_out.contains(name)));
-        let mut replay = Replay { keys: self.writes.iter().flat_map(Write::keys).cloned().collect(), commands: Vec::new() };
-        for name in &replay.keys {
+    /// The commands for the keys that are not left out. `spare` makes an internal name at a place.
+    async fn replay(self, worked: &Worked, spare: impl Fn(Place) -> Result<Bytes, ExecError>) -> Result<Replay, ExecError> {
+        let mut replay = Replay { keys: &self.written - &self.left_out, commands: Vec::new() };
+        for name in BTreeSet::from_iter(self.writes.iter().map(|write| &write.key)) {
             give_way().await;
             let (item, after) = self.keys[name];
             let key = &item.key[..];
-            if let Some(request) = revival(item).filter(|_| self.may_vanish(item)) {
+            if let Some(request) = revival(item).filter(|_| self.evicts || item.expires_ms().is_some()) {
                 replay.commands.push((0, staged(item, request, false)?, Outcome::MayFail));
             }
-            if item.write && may_hide_fields(item) {
+            if may_hide_fields(item) {
                 replay.commands.push((0, staged(item, with_key(&["UNLINK"], key), false)?, Outcome::MustSucceed));
             }
             if let Some(hash) = self.hashes.get(name) {
@@ -397,55 +435,34 @@ impl Log<'_> {
             }
         }
         let mut last_writer = None;
-        for Write { writer, action, written, .. } in self.writes {
+        for Write { writer, action, key: name, needs_memory } in self.writes {
             give_way().await;
-            let (item, after) = self.keys[&written[0]];
-            let expires_ms = after.map_or(0, |after| after.expires_ms);
+            let (item, after) = self.keys[&name];
+            let (key, expires_ms) = (&item.key[..], after.map_or(0, |after| after.expires_ms));
+            let now_ms = worked.now_at(item).ok_or(ExecError::Unreachable)?;
             // A time that has passed by commit would delete the key, which then never sends `expired`.
-            let is_imminent = (1..self.period.end() + IMMINENT_MS).contains(&expires_ms);
-            let request = match action {
-                Action::Run(request) => request,
-                Action::Expire(Some(time_ms)) if is_imminent || joined.contains(&written[0]) => {
-                    with_key(&["PEXPIRE", &time_ms.to_string()], &item.key)
-                }
+            let is_imminent = (1..now_ms + IMMINENT_MS).contains(&expires_ms) || self.fleeting.contains(&name);
+            let requests = match action {
+                Action::Run(request) => vec![request],
+                Action::Expire(Some(time_ms)) if is_imminent => vec![with_key(&["PEXPIRE", &time_ms.to_string()], key)],
                 // Only the last expiry lasts, and the scripts may have read it.
-                Action::Expire(_) if expires_ms > 0 => with_key(&["PEXPIREAT", &expires_ms.to_string()], &item.key),
-                Action::Expire(_) => with_key(&["PEXPIREAT", FAR_MS], &item.key),
+                Action::Expire(_) if expires_ms > 0 => vec![with_key(&["PEXPIREAT", &expires_ms.to_string()], key)],
+                Action::Expire(_) => vec![with_key(&["PEXPIREAT", FAR_MS], key)],
+                Action::Derive(derivation) => derivation.requests(key, &spare(item.place)?, now_ms),
+                Action::RenameAway => {
+                    let spare = spare(item.place)?;
+                    vec![derived::transfer("rename", key, &spare), with_key(&["UNLINK"], &spare)]
+                }
             };
-            // A full server judges a script by its first write.
-            let is_first = last_writer.replace(writer) != Some(writer);
-            let may_expire = expires_ms > 0 || item.expires_ms().is_some();
-            replay.commands.push((
-                writer,
-                staged(item, request, is_first)?,
-                if may_expire { Outcome::MayFail } else { Outcome::MustSucceed },
-            ));
+            let outcome = if expires_ms > 0 || item.expires_ms().is_some() { Outcome::MayFail } else { Outcome::MustSucceed };
+            for request in requests {
+                // A full server judges a script by its first write.
+                let is_first = last_writer.replace(writer) != Some(writer);
+                replay.commands.push((writer, staged(item, request, is_first && needs_memory)?, outcome));
+            }
         }
         Ok(replay)
     }
-}
-
-impl Write {
-    fn keys(&self) -> impl Iterator<Item = &Name> {
-        self.written.iter().chain(&self.read)
-    }
-}
-
-fn has_one_version(shards: &Shards) -> bool {
-    let facts = shards.topology.facts();
-    BTreeSet::from_iter(facts.values().map(|facts| (facts.version, facts.valkey_version))).len() == 1
-}
-
-/// Whether `call` gives a key a value that depends on other keys.
-fn computes_from_keys(call: &Call) -> bool {
-    call.touch.destination().is_some() && call.name != "restore" || call.is_among("georadius georadiusbymember pfmerge sort")
-}
-
-/// Whether `call` is a module's write whose result depends only on the value of its one key. weft need not know the command.
-fn is_repeatable_module_write(call: &Call) -> bool {
-    let name = call.arg(0).to_ascii_lowercase();
-    let is_repeatable = REPEATABLE_MODULES.iter().any(|prefix| name.starts_with(prefix.as_bytes()));
-    is_repeatable && call.id.1 != CUT && call.written.iter().all(|(db, key)| *db == call.db && key == call.arg(1))
 }
 
 /// The command that brings `item` back without its expiry, if weft has the whole value and may write the key.
@@ -454,25 +471,27 @@ fn revival(item: &Item) -> Option<Request> {
     Some(with_key(&[&b"RESTORE"[..], b"0", payload], &item.key))
 }
 
-/// `request` as a command at the place of `item`. A full server refuses it only if it `is_first` and needs memory.
-fn staged(item: &Item, request: Request, is_first: bool) -> Result<Routed, ExecError> {
-    let (command, is_deniable) = match command::lookup(&request) {
-        Ok(spec) => (on_key(item, request)?, spec.flags.contains(Flags::DENYOOM)),
-        // A module's write that weft has not learnt has its key where UNLINK has.
-        Err(_) => (Routed { request, ..on_key(item, with_key(&["UNLINK"], &item.key))? }, true),
-    };
-    let needs_memory = is_first && is_deniable;
-    with_reply_ignored(command, needs_memory)
+fn staged(item: &Item, request: Request, needs_memory: bool) -> Result<Routed, ExecError> {
+    with_reply_ignored(with_spare(item.place, &item.key, request)?, needs_memory)
 }
+
+/// `request` as a command at `place`, whose keys are at most `key` and an internal name there. Only `key` needs a lock.
+pub(crate) fn with_spare(place: Place, key: &[u8], request: Request) -> Result<Routed, ExecError> {
+    let position = (1..request.argc()).find(|at| request.arg(*at) == key);
+    let keys = Keys::from_iter(position.map(|at| KeyRef { index: at as u32, access: Access::Write }));
+    // weft may not have learnt the write of a module.
+    let spec = command::lookup(&request).ok().or_else(|| command::named(b"restore")).ok_or(ExecError::Unreachable)?;
+    Ok(Routed::new(spec, request, place, keys))
+}
+
+/// A key that expires during a run is gone for the next one, as soon as its own shard's clock has caught up.
+const EXPIRY_TRIES_MAX: usize = 8;
 
 /// A shorter time to live counts from the commit.
 const IMMINENT_MS: i64 = 1000;
 
 /// Further commands of one key whose result depends only on its value.
-const REPEATABLE: &str = "delex delifeq getdel getset hpersist incrbyfloat persist pfadd setnx xackdel xdelex xsetid";
-
-/// How the names of such commands of modules begin.
-const REPEATABLE_MODULES: [&str; 5] = ["json.", "bf.", "vadd", "vrem", "vsetattr"];
+const REPEATABLE: &str = "delifeq getdel getset hpersist incrbyfloat persist pfadd setnx xsetid zremrangebylex";
 
 /// The options of SET that compare the value.
 const COMPARISONS: &str = "ifeq ifne ifdeq ifdne";

@@ -15,6 +15,7 @@ use weft_txn::hold::Hold;
 use weft_txn::protocol::part;
 use weft_txn::{ExecError, Redirect};
 
+use crate::clocks::{self, Conversion, TimeReading};
 use crate::command::CrossShardCommand;
 use crate::computations::Computations;
 use crate::copy::compute_shard::{self, Given};
@@ -65,7 +66,10 @@ impl Computations {
                     self.shards.counts.count(Counter::ComputedOnPartialCopies);
                 }
                 // Without a new run, it is the one that the search has confirmed.
-                let worked = if runs == 0 { worked } else { search.judge(job.commands, items, worked)? };
+                let mut worked = if runs == 0 { worked } else { search.judge(job.commands, items, worked)? };
+                if let Some(conversion) = Conversion::of(job.commands, items, &worked) {
+                    conversion.apply_to_copies(&mut worked, items);
+                }
                 search.check_expiries(job.commands, items, &worked, soon_ms)?;
                 search.check_one_instant(items, &worked, soon_ms)?;
                 self.outlast_last_millisecond(items).await;
@@ -75,8 +79,8 @@ impl Computations {
                 return Err(Setback::Again);
             }
             if is_stale {
-                // Values that change between two snapshots may lead each run to other elements.
-                if hold.is_none() && runs >= SNAPSHOT_RUNS_MAX {
+                // Values that change between two snapshots may lead each run to other elements, and so may the time of each.
+                if hold.is_none() && (runs >= SNAPSHOT_RUNS_MAX || runs > 0 && search.time_reading.is_some()) {
                     return Err(Setback::UnderLocks);
                 }
                 is_current &= !self.fetch(hold, items, &mut search.wants).await?;
@@ -92,6 +96,9 @@ impl Computations {
             // Each call of a script gets its own copy of an answer.
             reply_room::can_afford(room::COPIES * review.answered_bytes()).ok_or(Setback::NoRoom)?;
             (runs, search.runs, search.misses) = (runs + 1, search.runs + 1, search.misses + i64::from(last.is_some()));
+            if search.time_reading.as_ref().is_none_or(|reading| !reading.covers(items, hold)) {
+                clocks::forget_times(job.commands);
+            }
             let notes_use = search.stops == 0 && search.needs.is_profiling;
             let has_partial_copies = items.iter().any(|item| item.partial_copy.is_some());
             let given = Given {
@@ -105,6 +112,7 @@ impl Computations {
                 notes_use,
                 is_group: search.is_group,
                 is_timed: hold.is_some() && self.may_replay(search, job),
+                clock_ahead_ms: 0,
                 noted_bytes_max: search.notes_all_writes.then_some(self.noted_bytes_max),
                 limits: search.limits(job.commands, items),
             };
@@ -134,6 +142,7 @@ impl Computations {
                 group::refuse_unfinished(search, &worked)?;
             }
             search.learn(job.commands, items, &worked);
+            search.time_reading = TimeReading::of(job.commands, items, hold);
             // If the first script that has ended early had real data, it is just long.
             let first = worked.notes.iter().find(|(_, notes)| notes.was_stopped || notes.scan.is_some() || notes.lacks_any());
             sure = first.filter(|_| !has_partial_copies).map_or(sure, |(index, _)| index + 1);
@@ -181,6 +190,7 @@ impl Computations {
         };
         let participant = part::participant(&map, place).ok_or(ExecError::Unreachable)?;
         let node = self.shards.upstreams.primary(place.shard).ok_or(ExecError::Unreachable)?;
+        let given = Given { clock_ahead_ms: self.clock_ahead_ms(place), ..given };
         let script = compute_shard::Script::new(&participant, place, job, items, given).await;
         self.load_due_sandbox(place.shard).await;
         let is_taken = trial::within_bulk_limit(&node, items.iter().map(Item::bytes)).await;

@@ -28,6 +28,7 @@ use weft_txn::hold::Hold;
 use weft_txn::protocol::Condition;
 
 use self::needs::Needs;
+use crate::clocks::TimeReading;
 use crate::command::CrossShardCommand;
 use crate::copy::image::{self, Image, Item, Name};
 use crate::notes::Guess;
@@ -51,7 +52,9 @@ pub struct Search {
     /// That EXEC runs on copies only for the sake of its scripts. Its other commands avoid copies if they can (`as_sent.rs`), and heavy
     /// copies must not make a shard evict keys.
     pub(super) is_for_scripts: bool,
-    /// A run has written more than it has noted, and subscribers should hear of each write (`replay.rs`).
+    /// A client of this process subscribes to keyspace notifications, so they may have been switched on since the last probe.
+    pub has_subscribers: bool,
+    /// A run has noted too little for its writes to commit as they were called (`replay.rs`).
     pub(super) notes_all_writes: bool,
     /// How many of its commands have avoided copies in the last round.
     pub(super) as_sent: usize,
@@ -71,6 +74,8 @@ pub struct Search {
     pub(super) writers: usize,
     /// How many undeclared keys the scripts may use together.
     pub undeclared_max: usize,
+    /// Under which locks its scripts have read the time, if the next run would repeat that.
+    pub(super) time_reading: Option<TimeReading>,
     pub(super) needs: Needs,
     pub(super) wants: Wants,
     /// How many runs were cut, and how many others have found keys.
@@ -219,7 +224,7 @@ impl Search {
             let Some(Some(after)) = after else { continue };
             let is_at_risk = |before: i64| {
                 let is_prolonged = after.expires_ms == 0 || after.expires_ms > before;
-                is_prolonged && worked.now_ms.is_none_or(|now| before < now + soon_ms)
+                is_prolonged && worked.now_at(item).is_none_or(|now| before < now + soon_ms)
             };
             if self.by_value || item.expires_ms().is_some_and(is_at_risk) {
                 names.push(item.name());
@@ -237,8 +242,8 @@ impl Search {
     /// # Errors
     /// [`ExecError::Undeclared`] if they could. The next round runs them on copies too.
     pub(super) fn check_one_instant(&mut self, items: &[Item], worked: &Worked, soon_ms: i64) -> Round<()> {
-        let expires_soon = |expires_ms: i64| worked.now_ms.is_none_or(|now| expires_ms < now + soon_ms);
-        if self.as_sent == 0 || !items.iter().filter_map(Item::expires_ms).any(expires_soon) {
+        let expires_soon = |item: &Item| item.expires_ms().is_some_and(|time| worked.now_at(item).is_none_or(|now| time < now + soon_ms));
+        if self.as_sent == 0 || !items.iter().any(expires_soon) {
             return Ok(());
         }
         self.has_expiring_copies = true;

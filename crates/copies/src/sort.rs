@@ -25,8 +25,11 @@ use weft_shards::upstream::{give_way_after, reply_room};
 use weft_txn::hold::Hold;
 use weft_txn::{ExecError, Executed, single};
 
+use crate::command::CrossShardCommand;
 use crate::computations::Computations;
-use crate::copy::image::integer;
+use crate::copy::image::{integer, with_key};
+use crate::copy::written::with_reply_ignored;
+use crate::replay::{derived, with_spare};
 use crate::room;
 use crate::round::{Round, Setback};
 
@@ -135,24 +138,39 @@ impl Computations {
                 return Err(setback);
             }
         };
-        match hold.exec(self.stored(&values, destination, db)?, None, Proto::Resp2).await? {
+        match hold.exec(self.stored(&values, destination, place)?, None, Proto::Resp2).await? {
             None | Some(Executed::WatchBroken) => Err(Setback::Again),
             Some(Executed::Replies(replies)) => match replies.iter().find(|reply| integer(reply).is_none()) {
                 None => Ok(Bytes::from(format!(":{}\r\n", values.len()))),
-                // These commands follow each other on one key, so none of them fails alone.
+                // These commands follow each other, so none of them fails alone.
                 Some(error) => Err(ExecError::Refused(error.clone()).into()),
             },
         }
     }
 
-    /// The commands that store `values` as a list under `destination`.
-    pub(super) fn stored(&self, values: &[Option<Bytes>], destination: &Bytes, db: u32) -> Result<Vec<Routed>, ExecError> {
-        let mut requests = vec![Request::new(&[b"DEL", &destination[..]])];
-        for some in values.chunks(PUSHED_AT_ONCE) {
-            let values = some.iter().map(|value| value.as_deref().unwrap_or_default());
-            requests.push(Request::new(&[&b"RPUSH"[..], destination].into_iter().chain(values).collect::<Vec<_>>()));
+    /// The commands that store `values` as a list under `destination`, with the event of a SORT.
+    fn stored(&self, values: &[Option<Bytes>], destination: &Bytes, place: Place) -> Result<Vec<Routed>, ExecError> {
+        let spare = self.unused_name(place)?;
+        let mut requests = pushes(values, &spare);
+        requests.extend([derived::transfer("sort", &spare, destination), with_key(&["UNLINK"], &spare)]);
+        requests.into_iter().map(|request| with_reply_ignored(with_spare(place, destination, request)?, !values.is_empty())).collect()
+    }
+
+    /// The same for a run on copies, which has no internal names to spare.
+    pub(super) fn stored_on_copies(
+        &self,
+        values: &[Option<Bytes>],
+        destination: &Bytes,
+        db: u32,
+    ) -> Result<Vec<CrossShardCommand>, ExecError> {
+        let mut commands = Vec::new();
+        for request in [with_key(&["DEL"], destination)].into_iter().chain(pushes(values, destination)) {
+            commands.push(CrossShardCommand { is_unheard: !values.is_empty(), ..self.routed(request, db)?.into() });
         }
-        requests.into_iter().map(|request| self.routed(request, db)).collect()
+        if !values.is_empty() {
+            commands.push(self.routed(derived::transfer("sort", destination, destination), db)?.into());
+        }
+        Ok(commands)
     }
 
     /// The reads of a round that needs all of `wanted`.
@@ -216,6 +234,15 @@ fn checked_store(command: &Routed, rests: &[&[u8]]) -> Routed {
     words.extend(command.request.args_from(0));
     let keys = command.keys.iter().map(|key| KeyRef { index: key.index + shift, ..*key }).collect();
     Routed::new(command.spec, Request::new(&words), command.place, keys)
+}
+
+/// The commands that append `values` to the list `key`.
+fn pushes(values: &[Option<Bytes>], key: &[u8]) -> Vec<Request> {
+    let push = |some: &[Option<Bytes>]| {
+        let values = some.iter().map(|value| value.as_deref().unwrap_or_default());
+        Request::new(&Vec::from_iter([&b"RPUSH"[..], key].into_iter().chain(values)))
+    };
+    values.chunks(PUSHED_AT_ONCE).map(push).collect()
 }
 
 fn unowned() -> ExecError {

@@ -205,12 +205,12 @@ impl Sorting {
     /// The commands of this round.
     fn begin(&mut self, computations: &Computations) -> Result<Vec<CrossShardCommand>, ExecError> {
         self.reads = computations.reads(&self.sort, &self.wanted, self.db)?;
-        let mut commands = self.reads.commands.clone();
+        let mut commands = Vec::from_iter(self.reads.commands.iter().cloned().map(CrossShardCommand::from));
         if let (Some(values), Some(destination)) = (&self.values, self.sort.destination()) {
-            commands.extend(computations.stored(values, destination, self.db)?);
+            commands.extend(computations.stored_on_copies(values, destination, self.db)?);
         }
         self.commands = commands.len();
-        Ok(commands.into_iter().map(CrossShardCommand::from).collect())
+        Ok(commands)
     }
 
     /// The reply to the SORT, from this round's `replies`. `None` if it needs another round.

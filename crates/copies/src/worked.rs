@@ -27,6 +27,8 @@ pub(crate) struct Worked {
     pub before: BTreeMap<Name, Option<Image>>,
     /// For each item, its new value if the commands may have written it.
     pub after: Vec<Option<Option<Image>>>,
+    /// The value from which each command outside scripts can be [repeated](crate::replay), by its index, if the run has noted that.
+    pub derived: BTreeMap<usize, Option<Image>>,
     /// The notes of each script, by its index among the commands.
     pub notes: BTreeMap<usize, Notes>,
     /// The items whose copies the compute shard could not make, each with its error. Then nothing else counts.
@@ -39,9 +41,16 @@ pub(crate) struct Worked {
     /// its value. A [timed](crate::copy::compute_shard::Given::is_timed) run has it in any case, and also the clock at its start.
     pub now_ms: Option<i64>,
     pub began_ms: Option<i64>,
+    /// See [`Item::clock_ahead_ms`], for the compute shard.
+    pub clock_ahead_ms: i64,
 }
 
 impl Worked {
+    /// [`now_ms`](Self::now_ms) on the clock of the shard of `item`.
+    pub(crate) fn now_at(&self, item: &Item) -> Option<i64> {
+        Some(self.now_ms? - item.clock_lag_ms(self.clock_ahead_ms))
+    }
+
     /// Whether a script has ended early, for the meter or for the pages of a scan.
     pub(crate) fn was_stopped(&self) -> bool {
         self.notes.values().any(|notes| notes.was_stopped || notes.scan.is_some())
@@ -57,9 +66,10 @@ impl Worked {
         self.notes.values().flat_map(|notes| &notes.calls).any(|[id, _]| id == CUT)
     }
 
-    /// The size of its scripts' notes of their calls.
+    /// The size of what it has noted of its calls.
     pub(crate) fn written_bytes(&self) -> usize {
-        self.notes.values().flat_map(|notes| &notes.calls).flatten().map(|text| room::ELEMENT_BYTES + text.len()).sum()
+        let noted = self.notes.values().flat_map(|notes| &notes.calls).flatten().map(|text| room::ELEMENT_BYTES + text.len());
+        noted.chain(self.derived.values().flatten().map(Image::bytes)).sum()
     }
 
     /// The memory for reviewing its scripts' calls on partial copies.
@@ -71,6 +81,6 @@ impl Worked {
     /// Whether the copy of a watched key has expired at the compute shard. The key itself may live on, and its watch hold: its shard has
     /// another clock, and RESTORE drops a value one millisecond early.
     pub(crate) fn has_missed_watched(&self, items: &[Item]) -> bool {
-        items.iter().filter(|item| item.is_watched).filter_map(Item::expires_ms).any(|expires_ms| self.now_ms >= Some(expires_ms))
+        items.iter().any(|item| item.is_watched && item.expires_ms().is_some() && self.now_at(item) >= item.expires_ms())
     }
 }

@@ -97,6 +97,11 @@ impl PubSub {
         Some(self.pending_subscribes.begin(host))
     }
 
+    /// Whether a client of this process subscribes to keyspace notifications.
+    pub(crate) fn has_notification_subscribers(&self) -> bool {
+        self.hub.census().has_notification_subscribers()
+    }
+
     /// Whether commands from `host` have to wait for a SUBSCRIBE.
     pub(crate) fn is_subscribing(&self, host: Host) -> bool {
         self.pending_subscribes.end(host, u64::MAX).is_some()

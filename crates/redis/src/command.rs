@@ -30,7 +30,7 @@ pub use eviction::is_harmless_write;
 pub use keys::{Access, KeyError, KeyRef, Keys, keys, without_keys};
 pub use learnt::{UNKNOWN, blocks_connection, learn, question};
 pub use lookup::{LookupError, all, index_of, lookup, named};
-pub use lua::{DRAWING, IGNORING_CONTENT, lua_corrections, lua_description, lua_needs, lua_rules};
+pub use lua::{DERIVING, DRAWING, IGNORING_CONTENT, lua_corrections, lua_description, lua_needs, lua_rules};
 pub use needs::{Needed, Needs, needs};
 pub use secrets::redacted;
 pub use sort::{Arranged, Known, Lookup, Pattern, Sort, Source};

@@ -19,10 +19,10 @@ mod replication;
 pub mod rights;
 mod standalone;
 
-pub use abilities::Abilities;
+pub use abilities::{Abilities, CLOCK_TOLERANCE_MS};
 pub use anonymous::are_open_to_anyone;
 pub use cluster::discovery::DiscoveryError;
-pub use facts::probe::{Probed, ServerKind};
+pub use facts::probe::{NOTIFICATIONS, Probed, ServerKind, has_write_events};
 pub use facts::{Disagreement, OLDEST_VERSION, ServerFacts, Unfit, Version};
 pub use inquiry::{AskError, connect_primary, introduce, renew_login, set_name};
 pub use layout::placement::place;

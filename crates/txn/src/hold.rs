@@ -243,6 +243,11 @@ impl Hold {
         Ok(hold)
     }
 
+    /// Names its locks. It keeps that name while it grows, and so while none of its keys has been free.
+    pub fn tid(&self) -> TxnId {
+        self.terms.tid
+    }
+
     /// Takes the latches of `keys` if all of them are free, so that other requests of this process queue behind it when it grows.
     pub async fn try_latch(&mut self, keys: impl IntoIterator<Item = (Place, Bytes, bool)>) -> bool {
         let locks = locks_by_place(&self.waits.shards, keys).await;

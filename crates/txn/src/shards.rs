@@ -158,9 +158,13 @@ impl Shards {
 
     /// That time on the clock of the shard of `place`, as far as weft has measured the difference.
     pub fn unix_ms_at(&self, place: Place) -> i64 {
+        (self.unix_ms() as i64).saturating_add(self.clock_ahead_ms(place))
+    }
+
+    /// By how much the clock of the shard of `place` was ahead of weft's at its last probe.
+    pub fn clock_ahead_ms(&self, place: Place) -> i64 {
         let participant = part::participant(&self.upstreams.map(), place);
-        let ahead_ms = participant.and_then(|participant| self.fact_at(&participant, |facts| facts.probed.clock_ahead_ms));
-        (self.unix_ms() as i64).saturating_add(ahead_ms.unwrap_or(0))
+        participant.and_then(|participant| self.fact_at(&participant, |facts| facts.probed.clock_ahead_ms)).unwrap_or(0)
     }
 
     /// The primary that has `participant` now.

@@ -184,3 +184,39 @@ fn blocked_clients_are_served_just_after_a_shards_clock_was_set() {
         client.must_reply(&format!("BLPOP {urgent} {usual} 0.01"), Reply::array([usual.as_str(), "b"]));
     }
 }
+
+#[test]
+fn a_value_keeps_its_time_to_live_between_shards_whose_clocks_are_two_minutes_apart() {
+    const MOVE: &str =
+        "redis.call('SET', KEYS[2], redis.call('GET', KEYS[1]), 'PX', redis.call('PTTL', KEYS[1])) redis.call('DEL', KEYS[1])";
+    let shards = Shards::with_clocks(Mode::Static, [Clock::ahead_by(0), Clock::ahead_by(120)]);
+    let weft = Weft::start(&shards);
+    let (mut client, mut listener) = (weft.client(), weft.client());
+    let [slow, fast] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+    let must_have_its_time = |client: &mut Client, question: &str| {
+        let left = client.call(question);
+        let left = left.items().map_or(&left, |times| &times[0]);
+        assert!(matches!(left, Reply::Integer(1..=100)), "{question}: {left:?}");
+    };
+    listener.call("SUBSCRIBE __keyevent@0__:expired");
+    for events in ["", "EA"] {
+        client.must_ok(&["CONFIG", "SET", "notify-keyspace-events", events]);
+        client.must_ok(&["SET", &slow, "v", "EX", "100"]);
+        for (from, to) in [(&slow, &fast), (&fast, &slow)] {
+            client.must_ok(&["RENAME", from, to]);
+            must_have_its_time(&mut client, &format!("TTL {to}"));
+        }
+        for (from, to) in [(&slow, &fast), (&fast, &slow)] {
+            client.must_nil(&["EVAL", MOVE, "2", from, to]);
+            must_have_its_time(&mut client, &format!("TTL {to}"));
+        }
+        client.must_ok(&["EVAL", "return redis.call('SET', KEYS[2], 1, 'EXAT', ARGV[1])", "2", &slow, &fast, "9000000000"]);
+        client.must_int(&["EXPIRETIME", &fast], 9_000_000_000);
+        client.must_int(&["DEL", &slow, &fast], 2);
+        // Redis 7.0 has no fields that expire.
+        if client.call(&format!("HSETEX {slow} EX 100 FIELDS 1 f v")) == 1.into() {
+            client.must_ok(&["RENAME", &slow, &fast]);
+            must_have_its_time(&mut client, &format!("HTTL {fast} FIELDS 1 f"));
+        }
+    }
+}

@@ -1,9 +1,9 @@
-//! Scripts that run on copies send the keyspace notifications of one server.
+//! Commands and scripts that run on copies send the keyspace notifications of one server.
 
 use weft_txn::Script;
 
 use crate::commands::write_back::SERIES;
-use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, STATE, Server, Shards, Way, Weft, eventually};
+use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, STATE, Server, Shards, Way, Weft, encode, eventually};
 
 /// A function never has a proof. This one calls each of its arguments, which is a command with blanks between its words.
 const LIBRARY: &str = "#!lua name=lib
@@ -25,6 +25,13 @@ const WRITES: &str = "SET @ 1|SET @ 2 EX 1000|SET @ 3 NX PX 2000000|SET @ 4 XX K
     RPUSH @ a b c|LPOP @|LMOVE @ # LEFT RIGHT|LTRIM @ 1 -1|LMPOP 2 @ # RIGHT COUNT 2|HSET @ f 1|HINCRBY @ g 2|HDEL @ f|SADD @ a b|SREM @ a|\
     SMOVE @ # b|SUNIONSTORE @ @ #|ZADD @ 1 a 2 b|ZPOPMIN @|ZUNIONSTORE @ 1 #|SORT @ ALPHA STORE #|XADD @ MAXLEN ~ 1 7-* f v|\
     XGROUP CREATE @ g 0|PFADD @ a|PFMERGE @ #|BITOP NOT @ #";
+
+/// Writes that use another key, and those that give them something to work on.
+const DERIVATIONS: &str = "RENAME @ #|RENAMENX @ #|COPY @ #|COPY @ # REPLACE|DEL @|EXPIRE @ 6000|SET @ 1 EX 1000|INCR @|BITOP XOR @ @ #|\
+    SADD @ a b|SADD @ b c|SUNIONSTORE @ @ #|SINTERSTORE @ #|SDIFFSTORE @ # @|SMOVE @ # b|ZADD @ 1 a 2 b|ZUNIONSTORE @ 2 @ # WEIGHTS 2 3|\
+    ZINTERSTORE @ 1 #|ZDIFFSTORE @ 2 # @|ZRANGESTORE @ # 0 0|GEOADD @ 13 52 a 14 53 b|GEOSEARCHSTORE @ # FROMMEMBER a BYRADIUS 500 km STOREDIST|\
+    GEORADIUS # 13 52 50 km STORE @|GEORADIUSBYMEMBER @ a 500 km STORE @|RPUSH @ b a|SORT @ ALPHA STORE #|PFADD @ a|PFMERGE @ #|\
+    XADD @ 7-* f v|SET @ 2 PXAT 5";
 
 /// Writes to hashes whose fields expire.
 const FIELD_WRITES: &str = "HSET @ f 1 g 2|HSETNX @ f 3|HINCRBY @ f 4|HINCRBYFLOAT @ g 0.5|HDEL @ g|DEL @|EXPIRE @ 9000|\
@@ -114,6 +121,115 @@ fn random_writes_have_the_replies_the_events_and_the_result_of_one_server() {
             assert_eq!(through_weft, expected, "{mode:?} {policy}: {calls:?}");
         }
     }
+}
+
+#[test]
+fn commands_that_derive_a_key_from_another_shard_have_the_events_of_one_server() {
+    let (writes, events) = (Vec::from_iter(DERIVATIONS.split('|')), ["--notify-keyspace-events", "KAn"]);
+    for (seed, mode) in Mode::ALL.into_iter().enumerate() {
+        let shards = Shards::start_with(mode, Flavor::main(), 2, &events);
+        let (weft, plain) = (Weft::start(&shards), Server::start(Flavor::main(), &events));
+        let mut sides = [Side::new(weft.client(), weft.client()), Side::new(plain.client(), plain.client())];
+        let tags = [0, 1].map(|shard| shards.key_on(shard, "t"));
+        let tags = tags.each_ref().map(String::as_str);
+        let keys = Vec::from_iter(tags.iter().flat_map(|tag| ["a", "b"].map(|name| format!("{{{tag}}}{name}"))));
+        let mut random = fastrand::Rng::with_seed(seed as u64);
+        for round in 0..240 {
+            let commands = Vec::from_iter((0..random.usize(1..6)).map(|_| {
+                let pair = random.choose_multiple(&keys, 2);
+                let first = random.usize(..2);
+                random.choice(&writes).unwrap().replace('@', pair[first]).replace('#', pair[1 - first])
+            }));
+            let [through_weft, expected] = sides.each_mut().map(|side| {
+                let replies = match round % 3 {
+                    0 => Vec::from_iter(commands.iter().map(|command| side.client.call(command))),
+                    1 => {
+                        side.client.must_ok("MULTI");
+                        commands.iter().for_each(|command| side.client.must_queue(command));
+                        vec![side.client.call("EXEC")]
+                    }
+                    _ => {
+                        side.send(&[(tags[0], commands.clone())]);
+                        vec![side.client.receive()]
+                    }
+                };
+                (side.events(&tags), replies, Vec::from_iter(keys.chunks(2).map(|keys| side.state(keys))))
+            });
+            assert_eq!(through_weft, expected, "{mode:?} {round}: {commands:?}");
+        }
+    }
+}
+
+#[test]
+fn a_sort_by_patterns_stores_with_its_own_event_as_soon_as_events_are_on() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::main(), 2);
+        let weft = Weft::start(&shards);
+        for server in shards.servers() {
+            server.client().must_ok("CONFIG SET notify-keyspace-events KA");
+        }
+        let mut side = Side::new(weft.client(), weft.client());
+        let [list, sorted] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+        let tags = [list.as_str(), sorted.as_str()];
+        side.client.must_ok("MSET weight:a 2 weight:b 1");
+        side.client.must_int(&["RPUSH", &list, "a", "b"], 2);
+        side.events(&tags);
+        let sort = format!("SORT {list} BY weight:* STORE {sorted}");
+        side.client.must_ok("MULTI");
+        side.client.must_queue(&sort);
+        side.client.must_reply("EXEC", Reply::array([2]));
+        side.client.must_int(&sort, 2);
+        side.client.must_reply(&format!("LRANGE {sorted} 0 -1"), Reply::array(["b", "a"]));
+        side.client.must_int(&sort.replace(" BY", " LIMIT 5 1 BY"), 0);
+        assert_eq!(side.events(&tags), ["sortstore", "sortstore", "del"].map(|event| format!("{sorted} {event}")));
+    }
+}
+
+#[test]
+fn a_script_that_finds_a_key_of_another_shard_sends_no_event_of_an_undo() {
+    const ORDER: &str = "redis.call('RPUSH', KEYS[1], 'order') return redis.call('GET', redis.call('GET', KEYS[2]))";
+    for (mode, is_on_from_start) in [(Mode::Static, true), (Mode::Cluster, false)] {
+        let shards = Shards::start_with(mode, Flavor::main(), 2, if is_on_from_start { &EVENTS } else { &[] });
+        let weft = Weft::start(&shards);
+        let [tag, price] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+        let [orders, pointer] = ["orders", "pointer"].map(|name| format!("{{{tag}}}{name}"));
+        weft.client().must_ok(&["MSET", &pointer, &price, &price, "10"]);
+        for server in shards.servers() {
+            server.client().must_ok("CONFIG SET notify-keyspace-events KA");
+        }
+        let mut side = Side::new(weft.client(), weft.client());
+        let call = ["EVAL", ORDER, "2", &orders, &pointer];
+        side.client.must_bulk(&call, "10");
+        side.client.must_ok("MULTI");
+        side.client.must_queue(&call);
+        side.client.must_reply("EXEC", Reply::array(["10"]));
+        side.client.send_raw(encode(&call).repeat(4));
+        (0..4).for_each(|_| assert_eq!(side.client.receive(), "10".into()));
+        assert_eq!(side.events(&[&tag, &price]), vec![format!("{orders} rpush"); 6]);
+    }
+}
+
+#[test]
+fn writes_that_cannot_have_their_events_are_refused_while_a_client_would_hear_them() {
+    const FILL: &str = "for _ = 1, 20 do redis.call('SET', cjson.decode(ARGV[1]), string.rep('x', 100000)) end return 1";
+    let shards = Shards::fixed_with(Flavor::main(), 2, &EVENTS);
+    let weft = Weft::setup(&shards).set("transactions.compute_bytes_max", 1_000_000).start();
+    let (mut client, mut listener) = (weft.client(), weft.client());
+    let mut exec = || {
+        client.must_ok("MULTI");
+        client.must_queue("INCR {t}count");
+        client.must_queue(&["EVAL", FILL, "1", "{t}", "\"{t}text\""]);
+        client.call("EXEC")
+    };
+    listener.call("SUBSCRIBE __keyspace@0__:other");
+    assert_eq!(exec(), Reply::array([1, 1]));
+    listener.call("SUBSCRIBE __keyspace@0__:{t}text");
+    let refusal = exec();
+    assert!(matches!(&refusal, Reply::Error(text) if text.contains("false keyspace notifications")), "{refusal:?}");
+    client.must_bulk("GET {t}count", "1");
+    // Alone, the script can run where its keys are.
+    client.must_int(&["EVAL", FILL, "1", "{t}", "\"{t}text\""], 1);
+    assert_eq!(listener.receive(), Reply::array(["message", "__keyspace@0__:{t}text", "set"]));
 }
 
 #[test]
@@ -262,6 +378,8 @@ fn writes_of_modules_have_the_events_of_one_server() {
     for (writes, read) in [
         ("JSON.MSET {t}j 1 5|EXPIRE {t}j 1000", "JSON.MGET {t}j 1"),
         ("JSON.MSET {t}j 1 6", "JSON.MGET {t}j 1"),
+        ("TS.ADD {t}s 1 5|TS.MADD {t}s 2 6 {t}other 3 7|EXPIRE {t}s 1000", "TS.RANGE {t}s 0 9"),
+        ("TS.DEL {t}s 1 1|JSON.MSET {t}j 2 7 {t}k 2 8", "TS.RANGE {t}s 0 9"),
         ("VADD {t}v VALUES 2 1 0 a|VADD {t}v VALUES 2 0 1 b", "VCARD {t}v"),
         ("VREM {t}v a|VSETATTR {t}v b {}", "VCARD {t}v"),
     ] {

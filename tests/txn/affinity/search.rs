@@ -1,7 +1,7 @@
 //! Scripts whose undeclared keys are hard to find: each run names other ones, or ends at the first one that it lacks.
 
 use super::{Reply, eval, must_refuse};
-use crate::support::{Client, Flavor, Mode, Shards, Weft};
+use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, Shards, Way, Weft};
 
 /// Runs `test` with a client before each kind of shards.
 fn on_all_shards(test: impl Fn(&mut Client, &Shards)) {
@@ -177,4 +177,29 @@ fn a_script_counts_and_scans_all_keys_where_keys_is_renamed() {
     fill(&mut client, "k", 20);
     let script = "redis.call('SET', 'new', 1) return { redis.call('DBSIZE'), #redis.call('SCAN', 0, 'MATCH', 'k*', 'COUNT', 100)[2] }";
     assert_eq!(eval(&mut client, script, &["k1"], &[]), Reply::array([21, 20]));
+}
+
+#[test]
+fn the_time_of_a_script_is_later_than_each_write_that_it_reads() {
+    const AGE: &str =
+        "local time = redis.call('TIME') return time[1] * 1e6 + time[2] - (redis.call('GET', redis.call('GET', KEYS[1])) or 0)";
+    const STAMP: &str = "local time = redis.call('TIME') redis.call('SET', KEYS[1], string.format('%d', time[1] * 1e6 + time[2]))";
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let server = &shards.servers()[1];
+    let wire = FaultProxy::start(server.address());
+    let weft = Weft::setup(&shards).through(&wire, server).start();
+    let (mut client, mut direct) = (weft.client(), server.client());
+    let [near, far] = [0, 1].map(|shard| shards.key_on(shard, "pointer"));
+    let stamp = format!("{{{}}}", shards.key_on(1, "stamp"));
+    // A call begins in place or on copies, and goes on with one more key there, or on copies.
+    for (verb, pointer) in [("EVAL", &near), ("EVAL", &near), ("EVAL_RO", &near), ("EVAL", &format!("{{{far}}}"))] {
+        client.must_ok(&["MSET", pointer, &stamp, &stamp, "0"]);
+        wire.set(Way::Requests, &stamp, Fault::Hold);
+        client.send(&[verb, AGE, "1", pointer]);
+        wire.must_spring();
+        eval(&mut direct, STAMP, &[&stamp], &[]);
+        wire.release();
+        let age = client.receive();
+        assert!(matches!(age, Reply::Integer(0..1_000_000_000)), "{verb} {pointer}: {age:?}");
+    }
 }

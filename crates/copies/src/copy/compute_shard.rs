@@ -41,6 +41,7 @@ use super::trial::{self, forced};
 use crate::command::CrossShardCommand;
 use crate::notes::{Guess, Notes};
 use crate::partial_copy::hint::{Hint, Hints};
+use crate::replay::derived;
 use crate::round::Job;
 use crate::sandboxed::{self, Limits, Terms};
 use crate::sent::{Recipient, SentScripts};
@@ -62,7 +63,9 @@ pub(crate) struct Given<'a> {
     pub is_group: bool,
     /// The run may be [replayed](crate::replay), which needs its times.
     pub is_timed: bool,
-    /// How many bytes of its writes a script notes, if that is more than usual.
+    /// See [`Item::clock_ahead_ms`], for the compute shard.
+    pub clock_ahead_ms: i64,
+    /// If the run is to note all that a replay needs, how many bytes of that each script may have.
     pub noted_bytes_max: Option<usize>,
     pub limits: Limits,
     /// Scripts among these go by their digests, unless the compute shard `needs_texts`.
@@ -71,14 +74,24 @@ pub(crate) struct Given<'a> {
 }
 
 /// Where to compute, and where next after each failure. The latest server comes first, since it has most commands and reads most DUMPs. Then
-/// comes the shard that would hold the fewest heavy values twice, and then the participant with most of the bytes.
+/// comes the earliest clock, on which no time has passed that is still to come for its key. Then comes the shard that would hold the fewest
+/// heavy values twice, and then the participant with most of the bytes.
 pub(crate) fn places(items: &[Item]) -> Vec<Place> {
     let mut copied: BTreeMap<ShardId, usize> = BTreeMap::new();
     items.iter().for_each(|item| *copied.entry(item.place.shard).or_default() += item.copy.as_ref().map_or(0, Image::memory));
+    let earliest_ms = items.iter().map(|item| item.clock_ahead_ms).min().unwrap_or(0);
     let weigh = |alike: &[Item]| {
         let place = alike[0].place;
         let version = alike.iter().map(|item| item.version).max();
-        (place, (version, Reverse(copied[&place.shard] / HEAVY_BYTES), alike.iter().map(Item::bytes).sum::<usize>()))
+        (
+            place,
+            (
+                version,
+                alike[0].clock_lag_ms(earliest_ms),
+                Reverse(copied[&place.shard] / HEAVY_BYTES),
+                alike.iter().map(Item::bytes).sum::<usize>(),
+            ),
+        )
     };
     let mut places = Vec::from_iter(items.chunk_by(|one, next| one.place == next.place).map(weigh));
     places.sort_by_key(|(_, weight)| Reverse(*weight));
@@ -122,6 +135,8 @@ enum Role {
     /// The DUMP of an item before the commands, or after them; its expiry time follows.
     Before(usize),
     After(usize),
+    /// The DUMP from which the command with this index can be repeated; its expiry time follows.
+    Derived(usize),
     Expiry,
     /// The compute shard's clock, at the start and at the end.
     Start,
@@ -152,12 +167,16 @@ impl<'a> Script<'a> {
             script.push(Role::Start, Request::new(&["TIME"]));
         }
         let is_blind = commands.iter().all(|command| Touch::of(command.spec.name.as_bytes()).kind == ValueType::Any);
+        // The fields of a withheld value would keep their times.
+        let is_blind = is_blind && items.iter().all(|item| item.clock_lag_ms(given.clock_ahead_ms) == 0);
         for (index, item) in items.iter().enumerate() {
             give_way().await;
+            let lag_ms = item.clock_lag_ms(given.clock_ahead_ms);
             let (Some(copy), name) = (&item.copy, script.name(&item.key)) else { continue };
             script.select(item.place.db);
             let placeholder = (is_blind && copy.dump().is_some() && copy.memory() >= HEAVY_BYTES).then(|| script.withhold(copy));
-            let given = placeholder.as_ref().unwrap_or(copy);
+            let other = placeholder.or_else(|| (lag_ms != 0).then(|| copy.with_times(|time_ms| time_ms.saturating_add(lag_ms))));
+            let given = other.as_ref().unwrap_or(copy);
             script.memory += given.memory();
             given.requests(&name).into_iter().for_each(|request| script.push(Role::Copy(index), request));
             copy.tally().for_each(|request| script.push(Role::Scaffold, request));
@@ -175,6 +194,10 @@ impl<'a> Script<'a> {
             script.push(Role::Command(index), script.on_copies(index));
             if command.is_script() {
                 script.push(Role::Notes, Notes::request_on(&script.copies, script.recipient()));
+            } else if let Some((db, key)) = given.noted_bytes_max.and_then(|_| derived::noted_key(command)) {
+                let name = script.name(&key);
+                script.add(db, Role::Derived(index), &[b"DUMP", &name[..]]);
+                script.add(db, Role::Expiry, &[b"PEXPIRETIME", &name[..]]);
             }
         }
         for (index, item) in items.iter().enumerate().filter(|(_, item)| item.write) {
@@ -295,6 +318,7 @@ impl<'a> Script<'a> {
         let mut worked = Worked {
             place: Some(self.place),
             version: version.filter(|version| self.withheld.is_empty() || self.items.iter().all(|item| item.version == *version)),
+            clock_ahead_ms: self.given.clock_ahead_ms,
             hints: self.given.hints.clone(),
             after: vec![None; self.items.len()],
             ..Worked::default()
@@ -317,6 +341,7 @@ impl<'a> Script<'a> {
                 Role::Time => worked.now_ms = Some(unix_ms(reply).ok_or_else(|| ExecError::Refused(reply.clone()))?),
                 Role::Notes => _ = worked.notes.insert(worked.replies.len() - 1, Notes::read(reply)?),
                 Role::Before(index) => _ = worked.before.insert(self.items[*index].name(), image(at)?),
+                Role::Derived(index) => _ = worked.derived.insert(*index, image(at)?.map(|image| self.revealed(image))),
                 Role::After(index) => worked.after[*index] = Some(image(at)?.map(|image| self.revealed(image))),
             }
         }
@@ -365,7 +390,8 @@ impl<'a> Script<'a> {
         // A listing must also show what the other commands have done to their copies.
         let listable = if command.views.is_empty() { &[] } else { self.items };
         let types = listable.iter().filter(|item| item.place.db == command.db).flat_map(|item| [item.key.clone(), item.type_name().into()]);
-        let lists: [(_, Words); 5] = [
+        let lists: [(_, Words); 6] = [
+            ("counts_receivers", command.counts_receivers.then(Bytes::new).into_iter().collect()),
             ("room", self.given.noted_bytes_max.iter().map(|bytes| bytes.to_string().into()).collect()),
             ("types", types.collect()),
             ("marks", marks.flatten().collect()),
@@ -538,6 +564,7 @@ mod tests {
             notes_use: false,
             is_group: false,
             is_timed: false,
+            clock_ahead_ms: 0,
             noted_bytes_max: None,
             limits: crate::sandboxed::Limits::default(),
             sent: &SentScripts::default(),

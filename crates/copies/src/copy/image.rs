@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use weft_redis::command::{self, Keys, ValueType};
 use weft_redis::dump;
-use weft_redis::resp::{Request, Value};
+use weft_redis::resp::{Request, Value, parse_integer};
 use weft_routing::route::{Place, Reach, Routed};
+use weft_shards::topology::CLOCK_TOLERANCE_MS;
 use weft_txn::ExecError;
 
 /// A key, and its value.
@@ -30,6 +31,8 @@ pub(crate) struct Item {
     pub revision: Option<i64>,
     /// The version of its server.
     pub version: Version,
+    /// By how much the clock of its server is ahead of weft's. 0 if all shards agree on the time.
+    pub clock_ahead_ms: i64,
 }
 
 /// What is known of a value beside its partial copy.
@@ -79,6 +82,7 @@ impl Item {
             pages: Vec::new(),
             revision: None,
             version: Version::default(),
+            clock_ahead_ms: 0,
         }
     }
 
@@ -89,6 +93,12 @@ impl Item {
     /// When it expires, if it does.
     pub(crate) fn expires_ms(&self) -> Option<i64> {
         self.copy.as_ref().map(|copy| copy.expires_ms).filter(|expires_ms| *expires_ms > 0)
+    }
+
+    /// By how much the clock of its server is behind one that is `ahead_ms` ahead of weft's. 0 if the two agree well enough.
+    pub(crate) fn clock_lag_ms(&self, ahead_ms: i64) -> i64 {
+        let lag_ms = ahead_ms - self.clock_ahead_ms;
+        if lag_ms.abs() < CLOCK_TOLERANCE_MS { 0 } else { lag_ms }
     }
 
     /// How much longer the value is than its copy, if that is a partial copy.
@@ -204,6 +214,20 @@ impl Image {
 
     pub(crate) fn dump(&self) -> Option<&Bytes> {
         if let Content::Dump(payload) = &self.content { Some(payload) } else { None }
+    }
+
+    /// The same value, whose own expiry and those of its fields are what `change` makes of them.
+    pub(crate) fn with_times(&self, change: impl Fn(i64) -> i64) -> Self {
+        let with_fields = self.dump().filter(|payload| dump::format(payload).is_some_and(dump::Format::has_expiring_fields));
+        let mut content = with_fields.and_then(Content::spelt).unwrap_or_else(|| self.content.clone());
+        if let Content::Commands(commands) = &mut content {
+            for words in commands.iter_mut().filter(|words| words[0] == "HPEXPIREAT") {
+                if let Some(time_ms) = parse_integer(&words[1]) {
+                    words[1] = digits(change(time_ms).max(1));
+                }
+            }
+        }
+        Self { content, expires_ms: if self.expires_ms > 0 { change(self.expires_ms).max(1) } else { 0 } }
     }
 
     /// The arguments of its commands that are called `name`.

@@ -140,7 +140,7 @@ impl Computations {
     }
 
     /// An internal name at `place` that no key has.
-    fn unused_name(&self, place: Place) -> Result<Bytes, ExecError> {
+    pub(crate) fn unused_name(&self, place: Place) -> Result<Bytes, ExecError> {
         let participant = part::participant(&self.shards.upstreams.map(), place).ok_or(ExecError::Unreachable)?;
         Ok(Setting::new(Token::random(), 0, place.db, &participant).copies())
     }

@@ -133,10 +133,12 @@ impl<'a> Trace<'a> {
     /// of a key that may expire before commit: their effects would not bring back the omitted elements.
     pub(super) fn is_short_lived(&self, worked: &Worked, soon_ms: i64) -> bool {
         let (Some(now), true) = (worked.now_ms, self.calls > 0) else { return false };
+        let lag_ms = self.item.clock_lag_ms(worked.clock_ahead_ms);
         let is_prolonged = |before: i64, after: i64| before < now + soon_ms && (after == 0 || after > before);
-        self.expires_ms.is_some_and(|expires_ms| expires_ms <= now)
+        let of_copy = self.item.expires_ms().map(|expires_ms| expires_ms.saturating_add(lag_ms));
+        self.expires_ms.into_iter().chain(of_copy).any(|expires_ms| expires_ms <= now)
             || match worked.after.get(self.index).filter(|_| !self.is_replaced) {
-                Some(Some(Some(after))) => self.item.expires_ms().is_some_and(|before| is_prolonged(before, after.expires_ms)),
+                Some(Some(Some(after))) => of_copy.is_some_and(|before| is_prolonged(before, after.expires_ms)),
                 Some(Some(None)) => true,
                 Some(None) | None => false,
             }

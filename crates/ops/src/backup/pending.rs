@@ -41,7 +41,7 @@ pub(super) async fn read(source: &mut Servers, locked_slots: &BTreeSet<Participa
     let mut records = Vec::new();
     for (at, part) in prepared.into_iter().filter(|(tid, _)| has_committed.get(tid) != Some(&false)).flat_map(|(_, parts)| parts) {
         records.extend(part.keys.into_iter().map(|key| Record::Locked(database(&at), key)));
-        for words in part.commands {
+        for words in without_spares(part.commands)? {
             records.extend(portable(words, source, code)?.map(|words| Record::Command(database(&at), words)));
         }
     }
@@ -67,6 +67,41 @@ async fn prepared(source: &mut Servers, participants: Vec<Participant>) -> Resul
         }
     }
     Ok(prepared)
+}
+
+/// The staged `commands`, with writes of the clients' keys in place of those that pass a value through an internal name for the sake of
+/// their events (`crates/copies/src/replay/derived.rs`).
+fn without_spares(commands: Vec<Vec<Bytes>>) -> Result<Vec<Vec<Bytes>>> {
+    let (mut plain, mut building) = (Vec::new(), Vec::new());
+    for words in commands {
+        let name = String::from_utf8_lossy(&words[0]).to_ascii_lowercase();
+        let (source_at, key_at) = match &name[..] {
+            "rename" | "copy" | "georadius" | "georadiusbymember" => (1, 2),
+            "sort" => (1, words.len() - 1),
+            "bitop" => (3, 2),
+            "zdiffstore" | "zinterstore" | "zunionstore" => (3, 1),
+            "geosearchstore" | "pfmerge" | "sdiffstore" | "sinterstore" | "sunionstore" | "zrangestore" => (2, 1),
+            "xgroup" => (2, 2),
+            _ => (1, 1),
+        };
+        let is_spare = |at: usize| words.get(at).is_some_and(|word| is_internal(word));
+        let is_script = command::named(name.as_bytes()).is_some_and(|spec| spec.handling == Handling::Script);
+        match (is_spare(source_at), is_spare(key_at)) {
+            (true, true) if name == "unlink" => building.clear(),
+            (true, true) if name != "lpop" && !is_script => building.push((words, key_at)),
+            (false, true) => plain.push(vec!["UNLINK".into(), words[source_at].clone()]),
+            (true, false) => {
+                ensure!(!name.starts_with("geo"), Dropped("a transaction has staged a search that only its shard can run"));
+                plain.push(vec!["UNLINK".into(), words[key_at].clone()]);
+                for (mut built, at) in building.drain(..) {
+                    built[at] = words[key_at].clone();
+                    plain.push(built);
+                }
+            }
+            _ => plain.push(words),
+        }
+    }
+    Ok(plain)
 }
 
 /// The staged command `words` as a client of any shards can send it. `None` if it writes no client's key.
@@ -112,4 +147,27 @@ async fn ask<'a>(source: &mut Servers, questions: impl Iterator<Item = (&'a Part
 
 fn database((Participant::Slot(_, db) | Participant::Shard { db, .. }): &Participant) -> u32 {
     *db
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_that_passes_through_an_internal_name_goes_to_its_key() {
+        let commands = |text: &str| {
+            let words = |command: &str| Vec::from_iter(command.split(' ').map(|word| Bytes::from(word.replace('@', "__weft:c:1:"))));
+            Vec::from_iter(text.split('|').map(words))
+        };
+        for (staged, expected) in [
+            ("RENAME a @|UNLINK @|RENAME b c|LPOP @ 9", "UNLINK a|RENAME b c|LPOP @ 9"),
+            ("RESTORE @ 0 x|PEXPIRE @ 9|RENAME @ a|UNLINK @|INCR a", "UNLINK a|RESTORE a 0 x|PEXPIRE a 9|INCR a"),
+            ("RPUSH @ x|SORT @ BY nosort STORE a|UNLINK @|SORT @ BY nosort STORE b", "UNLINK a|RPUSH a x|UNLINK b"),
+            ("UNLINK @|XADD @ 1-1 f v|XGROUP CREATE @ g 0|COPY @ a REPLACE", "UNLINK a|XADD a 1-1 f v|XGROUP CREATE a g 0"),
+            ("SET @ x|BITOP OR a @|ZADD @ 1 x|ZUNIONSTORE b 1 @", "UNLINK a|SET a x|UNLINK b|ZADD b 1 x"),
+        ] {
+            assert_eq!(without_spares(commands(staged)).unwrap(), commands(expected));
+        }
+    }
 }

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result};
+use weft_shards::topology::NOTIFICATIONS;
 
 use super::Server;
 use crate::job::say;
@@ -30,23 +31,25 @@ impl Notifications {
         }
         let name = server.name.clone();
         let Some(own) = flags_at(server).await else {
-            say(&format!("warning: `{name}` does not tell its `{SETTING}`; it needs `{}`", text(&self.0)));
+            say(&format!("warning: `{name}` does not tell its `{NOTIFICATIONS}`; it needs `{}`", text(&self.0)));
             return Ok(());
         };
         if own.is_superset(&self.0) {
             return Ok(());
         }
         let wanted = text(&(&own | &self.0));
-        let refusal = || format!("subscribers would miss the key events of `{name}`; set its `{SETTING}` to `{wanted}`");
-        server.call(&["CONFIG", "SET", SETTING, &wanted]).await.with_context(refusal)?;
-        say(&format!("`{name}` now has `{SETTING} {wanted}`, like the other servers; add that to its file and to those of its replicas"));
+        let refusal = || format!("subscribers would miss the key events of `{name}`; set its `{NOTIFICATIONS}` to `{wanted}`");
+        server.call(&["CONFIG", "SET", NOTIFICATIONS, &wanted]).await.with_context(refusal)?;
+        say(&format!(
+            "`{name}` now has `{NOTIFICATIONS} {wanted}`, like the other servers; add that to its file and to those of its replicas"
+        ));
         Ok(())
     }
 }
 
 /// `None` if `server` does not tell.
 async fn flags_at(server: &mut Server) -> Option<BTreeSet<u8>> {
-    let mut flags = BTreeSet::from_iter(server.setting(SETTING).await?);
+    let mut flags = BTreeSet::from_iter(server.setting(NOTIFICATIONS).await?);
     if flags.contains(&b'A') {
         flags.extend(b"g$lshzxetd");
     }
@@ -56,5 +59,3 @@ async fn flags_at(server: &mut Server) -> Option<BTreeSet<u8>> {
 fn text(flags: &BTreeSet<u8>) -> String {
     flags.iter().copied().map(char::from).collect()
 }
-
-const SETTING: &str = "notify-keyspace-events";

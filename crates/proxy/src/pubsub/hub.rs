@@ -340,7 +340,8 @@ fn is_among(home: &Rc<Subscriber>, homes: &[Rc<Subscriber>]) -> bool {
 
 /// What a worker keeps for `topic`, however many of its clients subscribe to it.
 fn weight(topic: &Topic) -> usize {
-    TOPIC_BYTES + topic.name.len()
+    // A pattern's marker repeats its name.
+    TOPIC_BYTES + topic.name.len() * (1 + usize::from(topic.kind == TopicKind::Pattern))
 }
 
 /// The slot whose owner is the shard at which `topic` is published.

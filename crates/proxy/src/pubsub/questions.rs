@@ -9,12 +9,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use tokio::time::Instant;
+use weft_redis::glob;
 use weft_redis::resp::{Proto, Request, Value};
 use weft_routing::slot_map::ShardId;
 use weft_shards::upstream::{Topic, TopicKind};
 use weft_txn::ExecError;
 
 use super::PubSub;
+use super::publish::topic_of;
 use crate::pubsub::hub::home_slot;
 use crate::window::written;
 
@@ -54,6 +56,33 @@ impl PubSub {
     /// How many subscribers `topic` has. 0 if its shard does not tell.
     pub(crate) async fn subscribers_of(&self, topic: &Topic) -> i64 {
         self.count(std::slice::from_ref(topic), Instant::now()).await.into_iter().flatten().sum()
+    }
+
+    /// What `message`, a PUBLISH or SPUBLISH, would answer now. It is not sent.
+    pub(crate) async fn receivers(&self, message: &Request) -> Result<i64, ExecError> {
+        self.wait_for_subscribers(message).await;
+        let topic = topic_of(message);
+        let subscribers: i64 = self.count(std::slice::from_ref(&topic), Instant::now() + MOVE_WAIT_MAX).await?.iter().sum();
+        if topic.kind == TopicKind::Shard {
+            return Ok(subscribers);
+        }
+        let (post, stem) = (self.home(&topic)?, Topic::pattern_marker(b"").name);
+        let markers = self.list_at(post, &[&b"PUBSUB"[..], b"CHANNELS", &Topic::pattern_marker(b"*").name]).await?;
+        let matches = |marker: &&[u8]| marker.strip_prefix(&stem[..]).is_some_and(|pattern| glob::matches(pattern, &topic.name));
+        let matching = Vec::from_iter(markers.iter().filter_map(Value::text).map(|marker| &marker[..]).filter(matches));
+        if matching.is_empty() {
+            return Ok(subscribers);
+        }
+        let counts = self.list_at(post, &[&[&b"PUBSUB"[..], b"NUMSUB"], &matching[..]].concat()).await?;
+        let workers: i64 = counts.iter().filter_map(Value::integer).sum();
+        Ok(subscribers + workers + self.hub.census().excess_by_patterns(&topic))
+    }
+
+    /// The array with which `shard` answers the command of these `words`.
+    async fn list_at(&self, shard: ShardId, words: &[&[u8]]) -> Result<Vec<Value>, ExecError> {
+        let reply = self.engine.shards.one_shard(shard, &Request::new(words), 0, Proto::Resp2).await?;
+        let Ok(Value::Array(elements)) = Value::parse(&reply) else { return Err(ExecError::Refused(reply)) };
+        Ok(elements)
     }
 
     /// How many different patterns have subscribers.

@@ -49,6 +49,27 @@ pub fn lua_description(spec: &CommandSpec) -> Option<String> {
 /// The commands whose replies the sandbox must repeat if a script runs again.
 pub const DRAWING: &[&str] = &["time", "spop", "srandmember", "hrandfield", "zrandmember", "vrandmember"];
 
+/// The commands that give a key a value which is not spelt out in their words. To repeat one, weft notes that value.
+pub const DERIVING: &[&str] = &[
+    "bitop",
+    "copy",
+    "georadius",
+    "georadiusbymember",
+    "geosearchstore",
+    "pfmerge",
+    "rename",
+    "renamenx",
+    "restore",
+    "sdiffstore",
+    "sinterstore",
+    "sort",
+    "sunionstore",
+    "zdiffstore",
+    "zinterstore",
+    "zrangestore",
+    "zunionstore",
+];
+
 /// The commands that need to know only whether their keys exist, and when they expire.
 pub const IGNORING_CONTENT: &[&str] =
     &["del", "unlink", "exists", "ttl", "pttl", "expiretime", "pexpiretime", "expire", "pexpire", "expireat", "pexpireat", "persist"];

@@ -306,6 +306,9 @@ pub const CURSOR_TOO_WIDE: &str = "ERR a shard's SCAN cursor is too large for we
 /// A command over several shards would replace or move a time series whose DUMP is not all of it. Nothing was applied.
 pub const SERIES_WITH_RULES: &str =
     "ERR a time series with compaction rules cannot be changed by a command that is computed over shards; nothing was applied";
+/// A write on copies cannot commit as it was called, and a client subscribes to its events.
+pub const FALSE_EVENTS: &str = "ERR subscribers would get false keyspace notifications, so nothing was applied. On copies of keys, weft \
+    cannot repeat this many writes, or one of these commands. Write less at once, or declare all keys and give them one hash tag";
 /// A shard did not accept a computed value at commit, although its server had accepted it before prepare.
 pub const COMPUTED_NOT_TAKEN: &str =
     "ERR a shard did not accept a value that another shard has computed, and has its old one; weft's log has the shard's error";

@@ -65,6 +65,7 @@ impl Scope {
             // A refusal does not tell a longer key, so the script cannot run again with it.
             "longest_key" => "1024".to_owned(),
             "corrected" => format!("{{ {} }}", command::lua_corrections()),
+            "deriving" => set_of(command::DERIVING),
             "drawing" => set_of(command::DRAWING),
             "ignoring_content" => set_of(command::IGNORING_CONTENT),
             "counting" => quoted(&Touch::for_lua(Touch::answers_length)),
@@ -142,6 +143,7 @@ const LIBRARIES: &[&str] = &[
     SCANS,
     include_str!("lua/lib/search.lua"),
     include_str!("lua/lib/shard.lua"),
+    include_str!("lua/lib/subscribers.lua"),
     include_str!("lua/lib/undo.lua"),
     include_str!("lua/lib/undo_consumers.lua"),
     include_str!("lua/lib/undo_elements.lua"),

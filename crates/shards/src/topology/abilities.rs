@@ -29,7 +29,14 @@ pub struct Abilities {
     pub may_notify: bool,
     /// Some server says that it sends them for writes.
     pub notifies_writes: bool,
+    /// All servers say that they send them, but only for expiries, evictions and misses.
+    pub notify_without_writes: bool,
+    /// The clocks of two servers are [`CLOCK_TOLERANCE_MS`] or more apart.
+    pub clocks_differ: bool,
 }
+
+/// Closer clocks count as one. weft could not measure their difference exactly, and converted times would no longer compare equal.
+pub const CLOCK_TOLERANCE_MS: i64 = 100;
 
 impl Abilities {
     /// Before any server of a topology in `mode` has answered.
@@ -45,6 +52,8 @@ impl Abilities {
             expire_fields: true,
             may_notify: true,
             notifies_writes: false,
+            notify_without_writes: false,
+            clocks_differ: false,
         }
     }
 
@@ -52,6 +61,7 @@ impl Abilities {
     #[must_use]
     pub fn after(self, facts: &Facts) -> Self {
         let lacks = |right| facts.values().any(|facts| facts.probed.missing.contains(&right));
+        let clocks = || facts.values().map(|facts| facts.probed.clock_ahead_ms);
         Self {
             kind: facts.values().filter_map(|facts| facts.probed.kind).max().or(self.kind),
             lacks_tracking: lacks(TRACKING),
@@ -63,6 +73,8 @@ impl Abilities {
             expire_fields: facts.is_empty() || facts.values().any(|facts| facts.expires_fields()),
             may_notify: facts.is_empty() || facts.values().any(|facts| !facts.probed.lacks_notifications),
             notifies_writes: facts.values().any(|facts| facts.probed.notifies_writes),
+            notify_without_writes: facts.values().all(|facts| facts.probed.notifies_without_writes),
+            clocks_differ: clocks().max().zip(clocks().min()).is_some_and(|(latest, earliest)| latest - earliest >= CLOCK_TOLERANCE_MS),
         }
     }
 

@@ -22,7 +22,7 @@ pub fn is_essential(name: &str) -> bool {
     "del exec exists get mset multi sadd set smove srem time watch".split(' ').any(|essential| essential == name)
 }
 
-/// Notes that a server has refused MULTI, and has run the commands behind it. Every server is then probed at its next refresh.
+/// Notes that the last probe may be out of date, as when a server has refused MULTI and has run the commands behind it. Every server is then probed at its next refresh.
 #[cold]
 pub fn doubt() {
     DOUBTS.fetch_add(1, Ordering::Relaxed);

@@ -34,6 +34,7 @@ use weft_redis::resp::{Proto, Request, Value, error_reply};
 use weft_routing::route;
 use weft_routing::slot_map::ShardId;
 use weft_settings::config::Running;
+use weft_shards::topology::{NOTIFICATIONS, rights};
 use weft_txn::{ExecError, Shards};
 
 use self::merge::Answer;
@@ -188,6 +189,9 @@ impl ConfigCommands {
             };
             let undone = self.put_back(&before[..told]).await;
             return if undone { reply } else { error(&errors::naming(error_reply::NOT_EVERYWHERE, &self.shards.upstreams.failing())) };
+        }
+        if wanted.iter().any(|[name, _]| name.eq_ignore_ascii_case(NOTIFICATIONS.as_bytes())) {
+            rights::doubt();
         }
         self.shards.topology.request_refresh();
         Ok(Bytes::from_static(b"+OK\r\n"))

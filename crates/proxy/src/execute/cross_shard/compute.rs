@@ -24,6 +24,7 @@ use weft_txn::{ExecError, Executed};
 use super::script_group::Calls;
 use super::waiting::Waiting;
 use crate::catalogue;
+use crate::execute::script::views::is_about_subscribers;
 use crate::execute::{Executor, Services};
 use crate::scripts::running::Guard;
 use crate::scripts::{is_by_text, is_function, is_loaded_by};
@@ -171,6 +172,7 @@ impl Services {
         let (begun, patience) = (Instant::now(), self.config.transactions.patience);
         let _running = Waiting::run(&self.waiting_calls);
         let mut runs = 0;
+        search.has_subscribers = self.pubsub.has_notification_subscribers();
         search.undeclared_max = self.hidden_keys_max(search, commands);
         let computed = loop {
             runs += 1;
@@ -284,10 +286,19 @@ impl Services {
 
     /// Gives `commands` what the last run of `search` has lacked.
     async fn give_all(&self, search: &mut Search, commands: &mut [CrossShardCommand]) -> Result<(), ExecError> {
-        for (at, lacking) in std::mem::take(&mut search.lacking) {
+        // Subscribers are counted under the locks of all keys. So a client that subscribes and then reads a key is counted, or sees the write.
+        let lacks_keys = search.lacking.iter().any(|(_, lacking)| !lacking.keys.is_empty());
+        if lacks_keys {
+            for command in commands.iter_mut() {
+                command.views.retain(|(name, _)| !is_about_subscribers(name));
+            }
+        }
+        for (at, mut lacking) in std::mem::take(&mut search.lacking) {
             let command = commands.get_mut(at).ok_or(ExecError::Unreachable)?;
-            // A view takes long, and may wait for transactions. Only a script that goes on asking keeps its locks meanwhile.
-            if command.views.is_empty() && !lacking.views.is_empty() {
+            lacking.views.retain(|name| !lacks_keys || !is_about_subscribers(name));
+            // A view of keys takes long, and may wait for transactions. Only a script that goes on asking keeps its locks meanwhile.
+            let has_listed = command.views.iter().any(|(name, _)| !is_about_subscribers(name));
+            if !has_listed && lacking.views.iter().any(|name| !is_about_subscribers(name)) {
                 search.release().await;
             }
             self.give(command, lacking, search.undeclared_max).await?;

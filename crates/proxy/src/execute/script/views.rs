@@ -2,10 +2,14 @@
 //!
 //! Such a script has only the copies of its keys around it. So when it asks about all keys, weft collects the answer and runs the script
 //! again with it. As outside scripts, the shards do not answer at the same instant, and weft's own keys are hidden.
+//!
+//! PUBSUB, and a PUBLISH whose reply the script uses, get their answers in the same way. Those are about the subscribers of all wefts.
 
 use bytes::Bytes;
 use weft_copies::room;
+use weft_redis::command;
 use weft_redis::resp::{Proto, Request, Value};
+use weft_routing::plan::Pending;
 use weft_routing::route;
 use weft_routing::slot_map::{ShardId, SlotMap};
 use weft_txn::{ExecError, Filter};
@@ -19,6 +23,9 @@ impl Services {
     pub(crate) async fn view(&self, db: u32, name: &[u8]) -> Result<Vec<Bytes>, ExecError> {
         let words: Vec<&[u8]> = name.splitn(3, |byte| *byte == b' ').collect();
         let [command, kind, pattern] = words[..] else { return Err(ExecError::Unreachable) };
+        if is_about_subscribers(name) {
+            return self.subscribers_view(kind, pattern).await;
+        }
         let keyspace = &self.engine.keyspace;
         keyspace.refuse_shared(&String::from_utf8_lossy(command.split(|byte| *byte == b':').next().unwrap_or_default()))?;
         // Every shard gets the question, and the sample of the clients' commands does not include it.
@@ -48,6 +55,23 @@ impl Services {
         }
     }
 
+    /// The strings and numbers in the reply to `command`, which is PUBLISH, SPUBLISH or a subcommand of PUBSUB. Nothing is published.
+    async fn subscribers_view(&self, command: &[u8], argument: &[u8]) -> Result<Vec<Bytes>, ExecError> {
+        let request = match command {
+            b"publish" | b"spublish" => {
+                return Ok(vec![self.pubsub.receivers(&Request::new(&[command, argument])).await?.to_string().into()]);
+            }
+            b"numpat" => Request::new(&[b"PUBSUB", command]),
+            _ => Request::new(&[b"PUBSUB", command, argument]),
+        };
+        let spec = command::lookup(&request).map_err(|_| ExecError::Unreachable)?;
+        let reply = self.pubsub.run(Pending { spec, request }, Proto::Resp2).await?;
+        room::afford(room::of_elements(std::slice::from_ref(&reply))).await?;
+        let value = Value::parse(&reply).ok().filter(|value| value.error().is_none()).ok_or(ExecError::Refused(reply))?;
+        let word = |element: &Value| element.integer().map(|number| number.to_string().into()).or_else(|| element.text().cloned());
+        Ok(value.items().unwrap_or(std::slice::from_ref(&value)).iter().filter_map(word).collect())
+    }
+
     /// The names that match `pattern`, of values of this `kind` unless that is empty.
     async fn all_names(&self, db: u32, kind: &[u8], pattern: &[u8]) -> Result<Vec<Bytes>, ExecError> {
         if kind.is_empty() {
@@ -72,6 +96,11 @@ impl Services {
         let map = self.upstreams.map();
         Ok(map.ids().zip(&replies).flat_map(|(shard, names)| users_own(&map, shard, names)).collect())
     }
+}
+
+/// Whether the question `name` is about subscribers, and not about keys.
+pub(crate) fn is_about_subscribers(name: &[u8]) -> bool {
+    name.starts_with(b"pubsub ")
 }
 
 /// Those of `names`, an array from `shard`, that clients may see.

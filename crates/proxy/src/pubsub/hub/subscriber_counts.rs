@@ -2,12 +2,12 @@
 //!
 //! A shard counts connections as subscribers. Each worker has one connection, however many of its clients subscribe. For its own process,
 //! weft knows both numbers and corrects the count. [`publish`](crate::pubsub::publish) adds the subscribers of channels in other processes.
-//! Their patterns count once for each worker: no command tells which patterns match.
+//! Their patterns count once for each worker.
 //!
 //! The correction is taken before the shard has the message. So a client that unsubscribes meanwhile waits for the shard's reply.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
@@ -15,7 +15,7 @@ use weft_redis::glob;
 use weft_redis::slot::Slot;
 use weft_shards::upstream::{Topic, TopicKind};
 
-use super::home_slot;
+use super::{home_slot, notification};
 
 /// The subscribers of all workers.
 #[derive(Debug, Default)]
@@ -27,6 +27,8 @@ pub(crate) struct SubscriberCounts {
     begun: AtomicU64,
     ended: AtomicU64,
     confirmed: Notify,
+    /// How many subscriptions name keyspace notifications.
+    of_notifications: AtomicI64,
     /// Notified when an [`Excess`] is dropped.
     published: Notify,
 }
@@ -84,13 +86,13 @@ struct Counts {
 
 impl Counts {
     fn excess_receivers(&self, channel: &Topic) -> i64 {
-        let excess = |count: &Count| count.clients - count.workers;
-        let direct = self.of(channel.kind).get(channel).map_or(0, excess);
-        if channel.kind != TopicKind::Channel {
-            return direct;
-        }
+        let direct = self.of(channel.kind).get(channel).map_or(0, |count| count.clients - count.workers);
+        if channel.kind == TopicKind::Channel { direct + self.excess_by_patterns(channel) } else { direct }
+    }
+
+    fn excess_by_patterns(&self, channel: &Topic) -> i64 {
         let patterns = self.patterns.iter().filter(|(topic, _)| glob::matches(&topic.name, &channel.name));
-        direct + patterns.map(|(_, count)| excess(count)).sum::<i64>()
+        patterns.map(|(_, count)| count.clients - count.workers).sum()
     }
 
     fn of(&self, kind: TopicKind) -> &HashMap<Topic, Count> {
@@ -111,6 +113,9 @@ struct Count {
 impl SubscriberCounts {
     /// Notes that so many clients and workers have subscribed to `topic`. Negative numbers mean that they have unsubscribed.
     pub(crate) fn change(&self, topic: &Topic, clients: i64, workers: i64) {
+        if topic.kind != TopicKind::Shard && notification::is_channel(&topic.name) {
+            self.of_notifications.fetch_add(clients, Ordering::Relaxed);
+        }
         let mut counts = self.lock();
         let all = counts.of_mut(topic.kind);
         let count = all.entry(topic.clone()).or_default();
@@ -119,6 +124,16 @@ impl SubscriberCounts {
         if (count.clients, count.workers) == (0, 0) {
             all.remove(topic);
         }
+    }
+
+    /// Whether a client subscribes to keyspace notifications, by a channel or a pattern that begins like theirs.
+    pub(crate) fn has_notification_subscribers(&self) -> bool {
+        self.of_notifications.load(Ordering::Relaxed) > 0
+    }
+
+    /// How many more clients than workers subscribe to patterns that match `channel`.
+    pub(crate) fn excess_by_patterns(&self, channel: &Topic) -> i64 {
+        self.lock().excess_by_patterns(channel)
     }
 
     /// How many more clients than workers subscribe to `channel` itself.

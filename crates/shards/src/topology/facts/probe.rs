@@ -42,6 +42,8 @@ pub struct Probed {
     pub lacks_notifications: bool,
     /// Whether it says that it sends them for writes, and not only for expiries, evictions and misses.
     pub notifies_writes: bool,
+    /// It says that it sends them, but for no write.
+    pub notifies_without_writes: bool,
 }
 
 /// What answers at a shard's address. Of several, the greatest allows the least.
@@ -183,9 +185,11 @@ async fn ask(connection: &MultiplexedConnection, facts: &ServerFacts, before: Op
     }
     // A refused question would fill ACL LOG.
     let settings = if found.missing.contains(&"config|get") { Vec::new() } else { settings(connection).await };
-    found.lacks_notifications = settings.iter().any(|(name, value)| name == NOTIFICATIONS && value.is_empty());
-    found.notifies_writes =
-        settings.iter().any(|(name, value)| name == NOTIFICATIONS && value.chars().any(|class| !"KExem".contains(class)));
+    if let Some((_, flags)) = settings.iter().find(|(name, _)| name == NOTIFICATIONS) {
+        found.lacks_notifications = flags.is_empty();
+        found.notifies_writes = has_write_events(flags.as_bytes());
+        found.notifies_without_writes = !found.lacks_notifications && !found.notifies_writes;
+    }
     found.output_limit = OutputLimit::read(&Vec::from_iter(settings.into_iter().flat_map(<[String; 2]>::from)));
     Some(found)
 }
@@ -197,7 +201,13 @@ async fn settings(connection: &MultiplexedConnection) -> Vec<(String, String)> {
     question.query_async(&mut connection.clone()).await.unwrap_or_default()
 }
 
-const NOTIFICATIONS: &str = "notify-keyspace-events";
+/// The setting of a server that chooses its keyspace notifications.
+pub const NOTIFICATIONS: &str = "notify-keyspace-events";
+
+/// Whether these `flags` of that setting include the events of some write.
+pub fn has_write_events(flags: &[u8]) -> bool {
+    flags.iter().any(|flag| !b"KExem".contains(flag))
+}
 
 /// The answer of the script, with these `keys`, for `commands` and the rights of these `names`.
 async fn run(

@@ -135,6 +135,9 @@ impl Subscriber {
     /// Subscribes to `topic` for so many `clients`. Unsubscribes if there are none.
     pub fn listen(&self, topic: &Topic, clients: u32) {
         let wanted = if topic.kind == TopicKind::Pattern { clients.min(1) } else { clients };
+        if topic.kind == TopicKind::Pattern {
+            self.listen(&Topic::pattern_marker(&topic.name), wanted);
+        }
         if wanted > 1 && self.state.borrow_mut().last_shared.replace(Instant::now()).is_none() {
             Topic::announcements().iter().for_each(|announcement| self.listen(announcement, 1));
         }

@@ -1,10 +1,26 @@
 -- Notes the calls of a run on copies, from which weft finds what to commit (`scripts/call.rs`). `state` is that of `scope/copies.lua`.
-local argument, notes = require('argument'), require('notes')
+local argument, constant, notes = require('argument'), require('constant'), require('notes')
 local calls = {}
+
+-- The expiry and the DUMP from which weft can repeat the call in `args`, if that has derived the last of `keys` from other keys
+-- (`copies/replay/derived.rs`). Nothing if they do not fit into the room for notes.
+function calls.derived(state, args, keys)
+  local deriving, name = constant.deriving, string.lower(args[1])
+  if not deriving[name] or not keys[1] then return nil end
+  local copy = name == 'geosearchstore' and args[3] or string.find(name, '^geo') and args[2] or state.prefix .. keys[#keys]
+  local expires, payload = redis.pcall('PEXPIRETIME', copy), redis.pcall('DUMP', copy) or ''
+  if type(expires) ~= 'number' or type(payload) ~= 'string' or #payload > state.room then return nil end
+  state.room = state.room - #payload
+  return { string.format('%.0f', math.min(expires, 2 ^ 63 - 1024)), payload }
+end
 
 -- Notes a call that may have written `keys`. Only a call on a partial copy has an `id` of its own, and a `look`.
 function calls.note(run, state, id, args, keys, reply, look)
-  notes.add(run, 'on', id, cmsgpack.pack(state.prefix, run.resp, args, state.touched, keys, reply, look))
+  local derived
+  if state.notes_all_writes then
+    derived = calls.derived(state, args, keys)
+  end
+  notes.add(run, 'on', id, cmsgpack.pack(state.prefix, run.resp, args, state.touched, keys, reply, look, derived))
 end
 
 -- A copy of `value` whose strings take from the room for notes. Those beyond it are cut, unless they name keys.

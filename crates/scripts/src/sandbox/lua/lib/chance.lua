@@ -46,12 +46,13 @@ function chance.open(run, policy)
   end
 
   -- The clock of Redis 7.0 runs during a script, which may wait for it. So only the first readings are repeated, and it runs on from there.
+  -- Only a run on copies records them, because weft repeats them only under the same locks (`copies/clocks.rs`).
   local readings, lag = 0, 0
   local function time(reply)
-    if reply.err then return reply end
+    if reply.err or not drew then return reply end
     local now = reply[1] * 1e6 + reply[2]
     readings = readings + 1
-    if readings <= 16 then lag = now - (earlier[readings] or record(readings, now - lag)) end
+    if readings <= 16 then lag = now - (earlier['time' .. readings] or record('time' .. readings, now - lag)) end
     now = now - lag
     return { format('%d', (now - now % 1e6) / 1e6), format('%d', now % 1e6) }
   end

@@ -2,6 +2,7 @@
 local calls, constant = require('calls'), require('constant')
 local cursors, partial_copies, listing = require('cursors'), require('partial_copies'), require('listing')
 local meter, notes, search, shard = require('meter'), require('notes'), require('search'), require('shard')
+local subscribers = require('subscribers')
 local copies = {}
 
 -- The policy for `general.lua`.
@@ -13,7 +14,7 @@ function copies.policy(run, state)
   local clients, guessed = {}, {}
   for name, copy in pairs(state.copy_of) do clients[copy] = name end
   state.lists, state.clients, state.guessed = state.lists or {}, clients, guessed
-  local policy = { prefix = prefix, clients = clients }
+  local policy = { prefix = prefix, clients = clients, counts_receivers = state.lists.counts_receivers }
 
   -- A note is a write, after which no server kills the script. So its draws are noted only when it may have to run again.
   function policy.drew()
@@ -85,7 +86,12 @@ function copies.policy(run, state)
     return paged(name, args, n, reply)
   end
 
+  local count
   function policy.survey(name, args, n)
+    if find(name, 'pub', 1, true) then
+      count = count or subscribers.open(run, state, doubt)
+      return count(name, args, n)
+    end
     survey = survey or listing.open(run, state, doubt)
     return survey(name, args, n)
   end

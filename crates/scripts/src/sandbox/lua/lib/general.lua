@@ -8,7 +8,7 @@ local general = {}
 -- - `known_as(key, name)`: the key's name at this server, or nothing if the script may not use it
 -- - `refusal(key)`: the error for such a key
 -- - `may_look_by(args, index)`: whether SORT may use that pattern
--- - `survey(name, args, n)`: the reply to KEYS and the like, if the server must not give it; or nil and true if the script needs copies
+-- - `survey(name, args, n)`: the reply to KEYS, PUBSUB and the like, if the server must not give it; or nil and true if the script needs copies
 -- - `note(name, args, n, keys)`: is called before a write to `keys`, and returns what `note` in `undo.lua` does
 -- - `take_back()`: undoes those writes
 -- - `perform(name, args, n, writes)`: carries a command out
@@ -16,6 +16,7 @@ local general = {}
 --
 -- A run on copies also has:
 -- - `prefix` and `clients`: the beginning of the copies' names, and the client's name for each copy
+-- - `counts_receivers`: the script may use the reply to PUBLISH, which `survey` then gives
 -- - `drew()`: is called after each new draw
 -- - `is_on_partial_copy()`: whether the present command uses a partial copy
 function general.open(run, policy)
@@ -78,12 +79,12 @@ function general.open(run, policy)
     return { err = run.refused }
   end
 
-  -- weft publishes the noted messages where all subscribers are. The total number of receivers is not known yet.
+  -- weft publishes the noted messages where all subscribers are. A script that may use the reply comes here only on copies.
   local function publish(name, args)
     local channel, text = word(args, 2), word(args, 3)
     if is_in_place then policy.note(name, args, 3, { run.notes }) end
     notes.add(run, name, channel, text)
-    return math.max(redis.call('pUBSUB', name == 'publish' and 'NUMSUB' or 'SHARDNUMSUB', channel)[2], 1)
+    return policy.counts_receivers and policy.survey(name, args, 3) or 1
   end
 
   -- Notes a call for clients that monitor, as the script makes it.
@@ -130,7 +131,7 @@ function general.open(run, policy)
       if not find(run.letters, 'p', 1, true) then return refuse(format(constant.command, name), nil, true) end
       return publish(name, args)
     end
-    if rule == 'V' then
+    if rule == 'V' or rule == '?' and find(name, '^pubsub|[^h]') then
       local answer, elsewhere = policy.survey(name, args, n)
       if elsewhere then return refuse(format(constant.command, name), nil, true) end
       return answer, n

@@ -51,6 +51,8 @@ function scope.open(run, described)
     -- The bytes that are left for notes of writes to whole copies.
     room = lists and lists.room and tonumber(lists.room[1]) or 2 ^ 16,
   }
+  -- weft gives more room if the writes are to commit as they were called.
+  if lists and lists.room then state.notes_all_writes = true end
 
   local checks
   local function checker()

@@ -8,7 +8,7 @@
 //! - A change of the number is one command, so nobody sees a number in between.
 //! - A client that leaves needs only an UNSUBSCRIBE, which a full server accepts. A binary code would need a SUBSCRIBE then.
 //!
-//! Patterns have no markers, because no command tells how many subscribe to a pattern.
+//! No command tells which patterns have subscribers. So a worker subscribes to one marker for each of its patterns, which spells that out.
 
 use std::sync::LazyLock;
 
@@ -44,6 +44,11 @@ impl Topic {
     /// The name of each of this channel's markers, without the number at its end. It is short, and has the channel's slot.
     pub fn marker_stem(&self) -> String {
         format!("{MARKER_PREFIX}{{{}}}{}:", Slot::of(&self.name).tag(), sha1_smol::Sha1::from(&self.name).digest())
+    }
+
+    /// The marker of each worker that subscribes to `pattern`.
+    pub fn pattern_marker(pattern: &[u8]) -> Self {
+        Self { kind: TopicKind::Channel, name: [MARKER_PREFIX.as_bytes(), b"pattern:", pattern].concat().into() }
     }
 
     /// The markers by which a worker announces that it has other markers at a server: that of all processes, and that of this one.

@@ -1,0 +1,93 @@
+//! The clocks that a computation meets: those of its keys' shards, and that of the compute shard.
+//!
+//! **Expiries.** A copy has as much time left as its key, whatever the two clocks show, and so has the value that goes back. Only a point in
+//! time that the client has named stays as it is, as in a command that goes straight to the key's shard.
+//!
+//! **TIME.** A script that runs again gets the same replies to TIME, so that it finds the keys which it has named after them. But it must
+//! not read a value that was written later than its time. So those replies last only while each key that exists has been locked since.
+
+use std::collections::HashSet;
+
+use weft_redis::resp::parse_integer;
+use weft_txn::TxnId;
+use weft_txn::hold::Hold;
+
+use crate::command::CrossShardCommand;
+use crate::copy::image::{Image, Item, Name};
+use crate::worked::Worked;
+
+/// Converts times from the compute shard's clock to those of the keys.
+pub(crate) struct Conversion {
+    clock_ahead_ms: i64,
+    /// The numbers in the clients' requests, as milliseconds.
+    named: HashSet<i64>,
+}
+
+impl Conversion {
+    /// For the run of `commands` on `items` that has `worked`. `None` if all of these clocks agree.
+    pub(crate) fn of(commands: &[CrossShardCommand], items: &[Item], worked: &Worked) -> Option<Self> {
+        let clock_ahead_ms = worked.clock_ahead_ms;
+        if items.iter().all(|item| item.clock_lag_ms(clock_ahead_ms) == 0) {
+            return None;
+        }
+        let numbers = commands.iter().flat_map(|command| command.request.args_from(2)).filter_map(parse_integer);
+        Some(Self { clock_ahead_ms, named: numbers.flat_map(|number| [number, number.saturating_mul(1000)]).collect() })
+    }
+
+    /// Prepares `image` for the shard of `item`.
+    pub(crate) fn apply(&self, image: &mut Image, item: &Item) {
+        let lag_ms = item.clock_lag_ms(self.clock_ahead_ms);
+        if lag_ms != 0 {
+            *image = image.with_times(|time_ms| if self.named.contains(&time_ms) { time_ms } else { time_ms.saturating_sub(lag_ms) });
+        }
+    }
+
+    /// Does that for the copies of `items` in `worked`.
+    pub(crate) fn apply_to_copies(&self, worked: &mut Worked, items: &[Item]) {
+        for (item, after) in items.iter().zip(&mut worked.after) {
+            let before = worked.before.get_mut(&item.name());
+            for image in after.iter_mut().chain(before).flatten() {
+                self.apply(image, item);
+            }
+        }
+    }
+}
+
+/// What was locked when the scripts of a computation have read the time.
+pub(crate) struct TimeReading {
+    /// The transaction whose hold had `keys`.
+    holder: Option<TxnId>,
+    keys: HashSet<Name>,
+}
+
+impl TimeReading {
+    /// After a run of `commands` on `items`, which come from under `hold`. `None` if no reply to TIME is kept.
+    pub(crate) fn of(commands: &[CrossShardCommand], items: &[Item], hold: Option<&Hold>) -> Option<Self> {
+        let has_times = commands.iter().any(|command| entries(&command.draws.borrow()).any(is_time));
+        has_times.then(|| Self { holder: hold.map(Hold::tid), keys: items.iter().map(Item::name).collect() })
+    }
+
+    /// Whether none of `items`, which come from under `hold`, has a value that may be newer than the time.
+    pub(crate) fn covers(&self, items: &[Item], hold: Option<&Hold>) -> bool {
+        let is_same_hold = hold.is_some_and(|hold| self.holder == Some(hold.tid()));
+        items.iter().all(|item| item.copy.is_none() || is_same_hold && self.keys.contains(&item.name()))
+    }
+}
+
+/// Lets the next run of `commands` read the time anew.
+pub(crate) fn forget_times(commands: &[CrossShardCommand]) {
+    for command in commands {
+        let mut draws = command.draws.borrow_mut();
+        *draws = entries(&draws).filter(|entry| !is_time(entry)).flatten().copied().collect();
+    }
+}
+
+/// The entries of `draws`, in the form of `chance.lua`.
+fn entries(draws: &[u8]) -> impl Iterator<Item = &[u8]> {
+    draws.split_inclusive(|byte| *byte == b',')
+}
+
+/// An entry begins with the escaped length of its name.
+fn is_time(entry: &[u8]) -> bool {
+    entry.get("%a5".len()..).is_some_and(|name| name.starts_with(b"time"))
+}
