@@ -44,7 +44,6 @@ mod copy;
 mod effects;
 mod group;
 mod heard;
-mod muted_errors;
 pub mod notes;
 mod partial_copy;
 mod profile;
@@ -59,7 +58,7 @@ mod sort;
 mod steps;
 mod worked;
 
-pub use self::command::CrossShardCommand;
+pub use self::command::{CrossShardCommand, ScriptOnCopies};
 pub use self::computations::Computations;
 pub use self::group::share_keys;
 pub use self::profile::Profile;

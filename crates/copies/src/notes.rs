@@ -4,11 +4,14 @@
 //! The notes are a list under an internal key, written by the sandbox. They are read and deleted directly after the script, in the same
 //! MULTI.
 
+use std::sync::LazyLock;
+
 use bytes::Bytes;
 use memchr::memchr;
 use weft_redis::resp::{Request, Value, parse_integer};
 use weft_scripts::sandbox::Setting;
 use weft_txn::ExecError;
+use weft_txn::protocol::lua_text::digest;
 
 use crate::copy::image::{Content, Image};
 use crate::profile::Need;
@@ -34,10 +37,6 @@ pub struct Notes {
     pub(crate) was_stopped: bool,
     /// What it has needed at positions of KEYS: at all of them if weft has asked for that, and otherwise where it had less.
     pub(crate) used: Vec<(usize, Need)>,
-    /// The beginnings of its errors that the server [has not counted](crate::muted_errors).
-    pub(crate) muted_errors: Vec<Bytes>,
-    /// It is in a group, and has withheld a reply whose errors cannot be muted.
-    pub(crate) has_withheld_reply: bool,
     /// It is in a group, and has not run because the earlier calls have used up the budget.
     pub(crate) was_skipped: bool,
     /// The script's questions about all keys, as the sandbox names them.
@@ -104,7 +103,8 @@ impl Notes {
 
     /// Reads and deletes the notes of a run on copies whose names begin with `copies`, and the copies that the script has added.
     pub(crate) fn request_on(copies: &[u8], compute_shard: Recipient<'_>) -> Request {
-        let [verb, script] = compute_shard.head("notes".to_owned(), false, || TEXT.into());
+        static DIGEST: LazyLock<String> = LazyLock::new(|| digest(TEXT.as_bytes()));
+        let [verb, script] = compute_shard.head(&TEXT.into(), &DIGEST);
         Request::new(&[&verb[..], &script, b"1", copies.strip_suffix(b":").unwrap_or(copies)])
     }
 
@@ -143,8 +143,6 @@ impl Notes {
                 b"draws" => notes.draws.extend_from_slice(&name),
                 b"scan" => notes.scan = Some([name, text]),
                 b"on" => notes.calls.push([name, text]),
-                b"muted" => notes.muted_errors.push(name),
-                b"unmuted" => notes.has_withheld_reply = true,
                 b"skip" => notes.was_skipped = true,
                 b"stop" => notes.was_stopped = true,
                 b"used" => notes.used.push((number(&name)?, Need::of(*text.first().ok_or(ExecError::Unreachable)?))),

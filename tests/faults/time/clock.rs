@@ -11,7 +11,7 @@ use weft_txn::Script;
 use super::*;
 use crate::faults::proxies::crash::must_be_all_or_nothing;
 use crate::faults::wire::{Wire, call_of};
-use crate::support::{Clock, Fault, FaultProxy, PATIENCE, Way};
+use crate::support::{Client, Clock, Fault, FaultProxy, PATIENCE, Way};
 
 /// By how many seconds each clock is off: the dead coordinator's, the survivor's, one shard's.
 const APART: &[(i64, i64, i64)] = &[(60, 0, 0), (-60, 0, 0), (0, 60, 0), (0, -60, 0), (0, 0, 60), (0, 0, -60), (60, -60, 0), (-60, 60, 60)];

@@ -6,7 +6,7 @@
 //! - Several calls may have written it, and it is as before. No reply tells whether it has changed in between, and so must break a watch.
 //! - A client may get notifications from its shard. A lone call can note more of its writes, and so give that client the true events.
 
-use weft_scripts::Ungrouped;
+use weft_scripts::plan::Ungrouped;
 use weft_txn::ExecError;
 
 use super::refuse_excess;

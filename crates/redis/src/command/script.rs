@@ -12,7 +12,6 @@ mod keys;
 mod lexer;
 mod mentions;
 mod optional;
-mod raises;
 mod receivers;
 #[cfg(test)]
 mod tests;
@@ -59,7 +58,6 @@ pub struct Analysis {
     last_key_index: Option<u32>,
     is_straight_line: bool,
     may_stop_early: bool,
-    may_raise_table: bool,
 }
 
 /// A key that the script may use, unless one of the `required_args` is an empty string.
@@ -113,7 +111,6 @@ impl Analysis {
             last_key_index: None,
             is_straight_line: is_straight_line(code),
             may_stop_early: true,
-            may_raise_table: true,
         };
         let Some(tree) = Tree::parse(code) else { return analysis };
         analysis.may_stop_early = tree.may_stop_early;
@@ -123,7 +120,6 @@ impl Analysis {
         };
         analysis.computes_commands = false;
         analysis.counts_receivers = false;
-        analysis.may_raise_table = raises::may_raise_table(&tree);
         let checks: usize = calls.iter().map(|Call { words, .. }| words.at(0).all().len() * words.size()).sum();
         analysis.names = if checks <= CHECKS_MAX { Ok(Vec::new()) } else { Err(Unproven::Limit) };
         if analysis.names.is_ok() {
@@ -179,11 +175,6 @@ impl Analysis {
     /// Whether it has no loop, no function and no `string.rep`, so that the length of its text bounds the steps of a call.
     pub fn is_straight_line(&self) -> bool {
         self.is_straight_line
-    }
-
-    /// Whether it may pass a table to `error`. Only such an error can have another code than `ERR`.
-    pub fn may_raise_table(&self) -> bool {
-        self.may_raise_table
     }
 
     /// Whether a loop seems to end, or to skip its reads, once it has found something. This is an estimate, and no proof.
@@ -243,7 +234,7 @@ impl Analysis {
         self.may_call_one_of(PUBLISHING, call)
     }
 
-    /// Whether `call` may use the number of receivers of a message, if it publishes one.
+    /// Whether `call` may use the number of receivers of a message.
     pub fn may_count_receivers(&self, call: &Request) -> bool {
         self.counts_receivers || self.may_resolve_to(PUBLISHING, Some(call), |dynamic| dynamic.is_reply_used)
     }

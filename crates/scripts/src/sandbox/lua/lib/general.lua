@@ -16,7 +16,6 @@ local general = {}
 --
 -- A run on copies also has:
 -- - `prefix` and `clients`: the beginning of the copies' names, and the client's name for each copy
--- - `counts_receivers`: the script may use the reply to PUBLISH, which `survey` then gives
 -- - `drew()`: is called after each new draw
 -- - `is_on_partial_copy()`: whether the present command uses a partial copy
 function general.open(run, policy)
@@ -84,7 +83,7 @@ function general.open(run, policy)
     local channel, text = word(args, 2), word(args, 3)
     if is_in_place then policy.note(name, args, 3, { run.notes }) end
     notes.add(run, name, channel, text)
-    return policy.counts_receivers and policy.survey(name, args, 3) or 1
+    return find(run.options, constant.counts_receivers, 1, true) and policy.survey(name, args, 3) or 1
   end
 
   -- Notes a call for clients that monitor, as the script makes it.
@@ -97,7 +96,8 @@ function general.open(run, policy)
     notes.add(run, 'call', run.db, '*' .. n .. '\r\n' .. table.concat(words))
   end
 
-  local may_write, is_monitored = find(run.letters, 'w', 1, true), find(run.letters, 'm', 1, true)
+  local may_write = find(run.options, constant.may_write, 1, true)
+  local is_monitored = find(run.options, constant.is_monitored, 1, true)
 
   -- Returns an answer if the command in `args` must not go to the server. Otherwise it returns the number of words now, whether the reply
   -- may name keys, a function that needs the reply, and whether the command writes.
@@ -128,7 +128,7 @@ function general.open(run, policy)
     if rule == 'M' then
       -- The server refuses any other number of words.
       if n ~= 3 then return nil, n end
-      if not find(run.letters, 'p', 1, true) then return refuse(format(constant.command, name), nil, true) end
+      if not find(run.options, constant.may_publish, 1, true) then return refuse(format(constant.command, name), nil, true) end
       return publish(name, args)
     end
     if rule == 'V' or rule == '?' and find(name, '^pubsub|[^h]') then
