@@ -63,6 +63,8 @@ pub struct CallPlan {
     pub publishes: bool,
     /// It may use the reply to a PUBLISH, which only a run on copies gets from all shards and wefts.
     counts_receivers: bool,
+    /// It may write any key of another database of a single server.
+    pub selects: bool,
     /// It may read the server's clock.
     pub reads_clock: bool,
     /// It keeps to its keys and their groups, and leaves its messages to weft. So locks can hide all that it does.
@@ -89,6 +91,7 @@ pub fn plan(script: Option<&Script>, call: &Call<'_>, circumstances: &Circumstan
         writes: call.may_write(),
         publishes: true,
         counts_receivers: false,
+        selects: false,
         reads_clock: true,
         is_confined: false,
         options: Options::empty(),
@@ -118,6 +121,7 @@ pub fn plan(script: Option<&Script>, call: &Call<'_>, circumstances: &Circumstan
         Err(_) if plan.writes && is_one_server => Reach::All,
         _ => Reach::Groups,
     };
+    plan.selects = plan.reach == Reach::All && script.is_some_and(|script| selects(script, call.request));
     // Without notes, a single server publishes at once.
     plan.is_confined = proof.is_ok() && (!plan.publishes || plan.leaves_notes() || !is_one_server);
     plan
@@ -264,6 +268,12 @@ fn options(script: &Script, call: &Call<'_>, circumstances: &Circumstances<'_>, 
 fn publishes(script: &Script, call: &Request, is_proven: bool) -> bool {
     let is_name = |word: &[u8]| word.eq_ignore_ascii_case(b"publish") || word.eq_ignore_ascii_case(b"spublish");
     script.analysis.may_publish(Some(call)) && (is_proven || script.spells_publish || call.args_from(ARGUMENTS).any(is_name))
+}
+
+/// As with PUBLISH, the word must occur if the analysis allows any command.
+fn selects(script: &Script, call: &Request) -> bool {
+    let is_spelt = script.spells_select || call.args_from(ARGUMENTS).any(|word| word.eq_ignore_ascii_case(b"select"));
+    is_spelt && script.analysis.may_select(call)
 }
 
 /// Whether `call` may build the name of one of weft's internal keys.

@@ -25,6 +25,8 @@ pub struct Script {
     pub(crate) analysis: Analysis,
     /// Its text has the word "publish" in any case, if only in a comment.
     pub(crate) spells_publish: bool,
+    /// The same for "select", between quotes. Without them it is a function of Lua's.
+    pub(crate) spells_select: bool,
     is_read_only: bool,
     /// The text inside a lock check. The first call without a sandbox makes it.
     guarded: OnceLock<Arc<Guarded>>,
@@ -56,10 +58,12 @@ impl Script {
     /// Analyses `source`.
     pub fn new(source: Source) -> Self {
         let text = source.text();
+        let spells = |wanted: &[u8]| text.windows(wanted.len()).any(|word| word.eq_ignore_ascii_case(wanted));
         Self {
             digest: digest(text).into(),
             analysis: Analysis::of(text),
-            spells_publish: text.windows(b"publish".len()).any(|word| word.eq_ignore_ascii_case(b"publish")),
+            spells_publish: spells(b"publish"),
+            spells_select: spells(b"'select'") || spells(b"\"select\""),
             is_read_only: source.says_no_writes(),
             guarded: OnceLock::new(),
             sandboxed: Mutex::default(),

@@ -73,7 +73,7 @@ impl Side {
         while ends < tags.len() {
             let words = Vec::from_iter(self.listener.receive().items().unwrap().iter().filter_map(Reply::text));
             let key = words[2].replace("__keyspace@0__:", "");
-            if key.ends_with("end") { ends += 1 } else { events.push(format!("{key} {}", words[3])) }
+            if key.ends_with("end") { ends += usize::from(words[3] == "set") } else { events.push(format!("{key} {}", words[3])) }
         }
         events.sort_by_key(|event| event.split(['}', ' ']).next().map(str::to_owned));
         events
@@ -211,7 +211,7 @@ fn a_script_that_finds_a_key_of_another_shard_sends_no_event_of_an_undo() {
 
 #[test]
 fn writes_that_cannot_have_their_events_are_refused_while_a_client_would_hear_them() {
-    const FILL: &str = "for _ = 1, 20 do redis.call('SET', cjson.decode(ARGV[1]), string.rep('x', 100000)) end return 1";
+    const FILL: &str = "for _ = 1, 40 do redis.call('SET', cjson.decode(ARGV[1]), string.rep('x', 50000)) end return 1";
     let shards = Shards::fixed_with(Flavor::main(), 2, &EVENTS);
     let weft = Weft::setup(&shards).set("transactions.compute_bytes_max", 1_000_000).start();
     let (mut client, mut listener) = (weft.client(), weft.client());

@@ -31,12 +31,13 @@ use bytes::Bytes;
 use weft_copies::CrossShardCommand;
 use weft_redis::command;
 use weft_redis::resp::{Request, ServerError, error_reply, is_error};
-use weft_routing::route::{self, Reach, Route, Routed};
+use weft_routing::route::{self, Place, Reach, Route, Routed};
 use weft_routing::slot_map::SlotMap;
 use weft_scripts::plan::{CallWay, Occasion};
 use weft_scripts::sandbox::{self, Remedy};
 use weft_txn::chain::{ChainKind, Form};
-use weft_txn::{ExecError, single};
+use weft_txn::hold::Hold;
+use weft_txn::{ExecError, internal_keys, single};
 
 use self::call::{Outcome, Run, ScriptCall, Strayed};
 use self::chain::Chained;
@@ -100,10 +101,21 @@ impl Executor {
     }
 
     async fn call(&self, call: &ScriptCall) -> Result<Bytes, ExecError> {
+        let _hold = if call.plan.selects { Some(Box::pin(self.hold_other_databases(&[call])).await?) } else { None };
         match self.run_once(call).await? {
             Outcome::Answered(answer) => Ok(answer.deliver(self).await),
             Outcome::Strayed(strayed) => Box::pin(self.run_again(strayed)).await,
         }
+    }
+
+    /// Holds the wildcard of each database of a single server that `calls` may select. Their guards check only that of their own, and a lock
+    /// may stand in for a client's watch in any other.
+    async fn hold_other_databases(&self, calls: &[&ScriptCall]) -> Result<Box<Hold>, ExecError> {
+        let place = calls[0].routed.place;
+        let others = (0..u32::from(self.databases)).filter(|db| calls.iter().all(|call| call.routed.place.db != *db));
+        let names = others.map(|db| (db, internal_keys::WILDCARD)).chain([(0, internal_keys::SELECTOR)]);
+        let keys = names.map(|(db, name)| (Place { db, ..place }, Bytes::from_static(name), true));
+        Ok(Box::new(Hold::of_keys(&self.services.engine.waits, keys).await?))
     }
 
     /// Runs a script that has `strayed` again, with what it turns out to need.

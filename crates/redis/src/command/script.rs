@@ -239,6 +239,11 @@ impl Analysis {
         self.counts_receivers || self.may_resolve_to(PUBLISHING, Some(call), |dynamic| dynamic.is_reply_used)
     }
 
+    /// Whether `call` may select another database.
+    pub fn may_select(&self, call: &Request) -> bool {
+        self.may_call_one_of(&["select"], Some(call))
+    }
+
     /// Whether `call` may read the server's clock to the microsecond.
     pub fn may_read_clock(&self, call: &Request) -> bool {
         self.may_call_one_of(&["time", "info"], Some(call))

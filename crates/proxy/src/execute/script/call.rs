@@ -107,11 +107,12 @@ impl Run {
 }
 
 impl ScriptCall {
-    /// A call that can share a chain with other requests. `None` if it has no keys, needs copies, or has a text that this process does not know.
+    /// A call that can share a chain with other requests. `None` if it has no keys, needs copies or another database, or has a
+    /// text that this process does not know.
     pub(crate) fn new(executor: &Executor, routed: &Routed) -> Option<Self> {
         let run = Run::of_known(&executor.services, routed, Occasion::Pipeline)?;
         let plan = run.plan(executor);
-        if routed.keys.is_empty() || !matches!(plan.way, CallWay::Guarded | CallWay::Sandboxed) {
+        if routed.keys.is_empty() || plan.selects || !matches!(plan.way, CallWay::Guarded | CallWay::Sandboxed) {
             return None;
         }
         Self::of(executor, run, plan).ok()
