@@ -106,7 +106,7 @@ impl Computations {
     /// Whether it is worth asking the shards of `job` for subscribers. Scripts that need no other participant must have the events that
     /// they would have in place, also if notifications were switched on since the last probe.
     pub(super) fn may_replay(&self, search: &Search, job: Job<'_>) -> bool {
-        if search.is_for_scripts || search.has_subscribers || self.shards.abilities().may_notify {
+        if search.is_for_scripts() || search.has_subscribers || self.shards.abilities().may_notify {
             return true;
         }
         let places = job.commands.iter().flat_map(CrossShardCommand::places);
@@ -139,7 +139,7 @@ impl Computations {
             }
             log.written.extend(call.written);
         }
-        if (log.lacks_values || worked.has_cut_notes()) && !search.is_group && !replace(&mut search.notes_all_writes, true) {
+        if (log.lacks_values || worked.has_cut_notes()) && !search.is_group() && !replace(&mut search.notes_all_writes, true) {
             return Err(Setback::More);
         }
         let soon_ms = self.shards.config.latest_commit().as_millis() as i64;

@@ -14,7 +14,7 @@ use crate::copy::image::Item;
 use crate::copy::written::{Change, Replay};
 use crate::heard::Heard;
 use crate::partial_copy::Review;
-use crate::search::Search;
+use crate::search::{Mode, Search};
 
 /// The keys among `items` that several calls may have written, by their `review`.
 pub(crate) fn shared<'a>(items: &'a [Item], review: &Review) -> Vec<&'a Item> {
@@ -33,7 +33,7 @@ pub(crate) fn refuse_hidden(
     // If an absent key had existed in between, the reply to its deletion would have told.
     let hides_write = |item: &&Item| item.copy.is_some() && !changes.iter().any(|change| change.item.key == item.key);
     // The scheduler may have taken a call of one participant into this group, which has other events in place.
-    let is_misplaced = search.has_pipeline && heard.is_news;
+    let is_misplaced = search.mode == Mode::Group { has_pipeline: true } && heard.is_news;
     if is_misplaced || shared.iter().any(hides_write) || heard.misled(changes, replay).next().is_some() {
         return Err(refuse_excess(search, Ungrouped::HiddenWrites));
     }
