@@ -41,14 +41,15 @@ impl Conversion {
             *image = image.with_times(|time_ms| if self.named.contains(&time_ms) { time_ms } else { time_ms.saturating_sub(lag_ms) });
         }
     }
+}
 
-    /// Does that for the copies of `items` in `worked`.
-    pub(crate) fn apply_to_copies(&self, worked: &mut Worked, items: &[Item]) {
-        for (item, after) in items.iter().zip(&mut worked.after) {
-            let before = worked.before.get_mut(&item.name());
-            for image in after.iter_mut().chain(before).flatten() {
-                self.apply(image, item);
-            }
+/// Prepares the copies of `items` in `worked`, the run of `commands`, for their shards.
+pub(crate) fn convert_copies(commands: &[CrossShardCommand], items: &[Item], worked: &mut Worked) {
+    let Some(conversion) = Conversion::of(commands, items, worked) else { return };
+    for (item, after) in items.iter().zip(&mut worked.after) {
+        let before = worked.before.get_mut(&item.name());
+        for image in after.iter_mut().chain(before).flatten() {
+            conversion.apply(image, item);
         }
     }
 }
@@ -68,14 +69,17 @@ impl TimeReading {
     }
 
     /// Whether none of `items`, which come from under `hold`, has a value that may be newer than the time.
-    pub(crate) fn covers(&self, items: &[Item], hold: Option<&Hold>) -> bool {
+    fn covers(&self, items: &[Item], hold: Option<&Hold>) -> bool {
         let is_same_hold = hold.is_some_and(|hold| self.holder == Some(hold.tid()));
         items.iter().all(|item| item.copy.is_none() || is_same_hold && self.keys.contains(&item.name()))
     }
 }
 
-/// Lets the next run of `commands` read the time anew.
-pub(crate) fn forget_times(commands: &[CrossShardCommand]) {
+/// Lets the next run of `commands` read the time anew, unless the last `reading` covers `items`, which come from under `hold`.
+pub(crate) fn forget_stale_times(commands: &[CrossShardCommand], reading: Option<&TimeReading>, items: &[Item], hold: Option<&Hold>) {
+    if reading.is_some_and(|reading| reading.covers(items, hold)) {
+        return;
+    }
     for command in commands {
         let mut draws = command.draws.borrow_mut();
         *draws = entries(&draws).filter(|entry| !is_time(entry)).flatten().copied().collect();

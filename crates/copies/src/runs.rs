@@ -15,7 +15,7 @@ use weft_txn::hold::Hold;
 use weft_txn::protocol::part;
 use weft_txn::{ExecError, Redirect};
 
-use crate::clocks::{self, Conversion, TimeReading};
+use crate::clocks::{self, TimeReading};
 use crate::command::CrossShardCommand;
 use crate::computations::Computations;
 use crate::copy::compute_shard::{self, Given};
@@ -67,9 +67,7 @@ impl Computations {
                 }
                 // Without a new run, it is the one that the search has confirmed.
                 let mut worked = if runs == 0 { worked } else { search.judge(job.commands, items, worked)? };
-                if let Some(conversion) = Conversion::of(job.commands, items, &worked) {
-                    conversion.apply_to_copies(&mut worked, items);
-                }
+                clocks::convert_copies(job.commands, items, &mut worked);
                 search.check_expiries(job.commands, items, &worked, soon_ms)?;
                 search.check_one_instant(items, &worked, soon_ms)?;
                 self.outlast_last_millisecond(items).await;
@@ -96,9 +94,7 @@ impl Computations {
             // Each call of a script gets its own copy of an answer.
             reply_room::can_afford(room::COPIES * review.answered_bytes()).ok_or(Setback::NoRoom)?;
             (runs, search.runs, search.misses) = (runs + 1, search.runs + 1, search.misses + i64::from(last.is_some()));
-            if search.time_reading.as_ref().is_none_or(|reading| !reading.covers(items, hold)) {
-                clocks::forget_times(job.commands);
-            }
+            clocks::forget_stale_times(job.commands, search.time_reading.as_ref(), items, hold);
             let notes_use = search.stops == 0 && search.needs.is_profiling;
             let has_partial_copies = items.iter().any(|item| item.partial_copy.is_some());
             let given = Given {

@@ -235,13 +235,15 @@ fn small_writes_to_large_values_are_undone_without_reading_them_whole() {
 
 #[test]
 fn a_large_value_that_a_script_deletes_leaves_nothing_and_has_its_usual_event() {
-    let shards = Shards::fixed_with(Flavor::main(), 2, &["--notify-keyspace-events", "KA"]);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let (weft, server) = (Weft::start(&shards), &shards.servers()[shards.shard_of(KEYS[0])]);
     let (client, mut listener) = (&mut weft.client(), server.client());
     client.must_int(&["SETRANGE", KEYS[0], "99999", "x"], 100_000);
     client.must_int(&["COPY", KEYS[0], KEYS[1]], 1);
     eval(client, &unproven(&calls("UNLINK K")), &KEYS, &[]);
     assert_eq!(shards.internal_keys(), []);
+    // weft does not know of this yet, so the script still runs in place.
+    listener.must_ok("CONFIG SET notify-keyspace-events KA");
     listener.call(&format!("SUBSCRIBE __keyspace@0__:{}", KEYS[1]));
     eval(client, &unproven(&calls("UNLINK O")), &KEYS, &[]);
     assert_eq!(listener.receive().items().unwrap()[2], "del".into());
