@@ -105,8 +105,8 @@ const LAYERS: &[(&str, &str)] = &[
     (
         "crates/copies/src/",
         "room copy copy::image profile command computed round partial_copy::hint partial_copy::wanted sent notes sandboxed worked \
-         computations budget call effects partial_copy search as_sent heard copy::written replay copy::trial copy::compute_shard copy::fetch group \
-         sort steps runs compute",
+         computations budget clocks call effects partial_copy search as_sent copy::written heard copy::trial replay copy::compute_shard \
+         copy::fetch group sort steps runs compute",
     ),
     (
         PROXY,

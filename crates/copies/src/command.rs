@@ -33,7 +33,9 @@ pub struct CrossShardCommand {
     pub hidden: usize,
     /// What its runs have drawn by chance and from the clock, for the next one to repeat. Its clones share that.
     pub(crate) draws: Rc<RefCell<Vec<u8>>>,
-    /// The script's questions about all keys, as the sandbox names them, and the answers.
+    /// It only builds a value that the next command stores again, so subscribers are not to hear of it.
+    pub(crate) is_unheard: bool,
+    /// The script's questions about all keys or subscribers, as the sandbox names them, and the answers.
     pub views: Vec<(Bytes, Rc<[Bytes]>)>,
 }
 
@@ -64,7 +66,7 @@ impl ScriptOnCopies {
 impl CrossShardCommand {
     /// `request` in database `db`, before anything is known of a script that it calls.
     pub fn new(spec: &'static CommandSpec, request: Request, db: u32, keys: Vec<(KeyRef, Place)>) -> Self {
-        Self { spec, request, db, keys, script: None, hidden: 0, draws: Rc::default(), views: Vec::new() }
+        Self { spec, request, db, keys, script: None, hidden: 0, draws: Rc::default(), is_unheard: false, views: Vec::new() }
     }
 
     /// Whether it may change data. PFCOUNT writes its cached count to a single key only; of several keys it makes a temporary union.

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use tokio::sync::{Mutex, Semaphore};
 use weft_metrics::Limit;
 use weft_redis::resp::error_reply;
+use weft_routing::route::Place;
 use weft_txn::{Engine, ExecError, Shards};
 
 use crate::room;
@@ -34,6 +35,11 @@ impl Computations {
             loading: Mutex::default(),
             rounds: Semaphore::new(room::ROUNDS_MAX),
         }
+    }
+
+    /// By how much the clock of the shard of `place` is ahead of weft's. 0 if all shards agree on the time.
+    pub(crate) fn clock_ahead_ms(&self, place: Place) -> i64 {
+        if self.shards.abilities().clocks_differ { self.shards.clock_ahead_ms(place) } else { 0 }
     }
 
     pub(crate) fn within_bytes(&self, sizes: impl Iterator<Item = usize>) -> Result<(), ExecError> {

@@ -50,6 +50,7 @@ pub(crate) fn request(
     let says_so = script.script.is_read_only();
     setting.options = options | Options::NOTES_DENIALS;
     setting.options.set(Options::MAY_WRITE | Options::MAY_PUBLISH, !is_called_so && !says_so);
+    setting.options.set(Options::COUNTS_RECEIVERS, script.plan.counts_receivers);
     setting.options.set(Options::IS_MONITORED, script.is_monitored);
     let form = script.sandboxed.form_at(compute_shard.shard);
     let for_runner = script.sandboxed.argument_for(&form).cloned();

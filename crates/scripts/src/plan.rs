@@ -61,6 +61,10 @@ pub struct CallPlan {
     pub writes: bool,
     /// It may publish a message. The sandbox refuses a PUBLISH of any other call, which then runs on copies.
     pub publishes: bool,
+    /// It may use the reply to a PUBLISH, which only a run on copies gets from all shards and wefts.
+    counts_receivers: bool,
+    /// It may write any key of another database of a single server.
+    pub selects: bool,
     /// It may read the server's clock.
     pub reads_clock: bool,
     /// It keeps to its keys and their groups, and leaves its messages to weft. So locks can hide all that it does.
@@ -86,6 +90,8 @@ pub fn plan(script: Option<&Script>, call: &Call<'_>, circumstances: &Circumstan
         builds_names: true,
         writes: call.may_write(),
         publishes: true,
+        counts_receivers: false,
+        selects: false,
         reads_clock: true,
         is_confined: false,
         options: Options::empty(),
@@ -99,6 +105,9 @@ pub fn plan(script: Option<&Script>, call: &Call<'_>, circumstances: &Circumstan
         plan.builds_names = !script.analysis.uses_only_keys();
         plan.writes &= !script.is_read_only();
         plan.publishes = publishes(script, call.request, proof.is_ok());
+        // The sandbox of a restricted user could publish for a call that does not spell the command out.
+        let may_publish = plan.publishes || circumstances.user.is_some();
+        plan.counts_receivers = may_publish && !circumstances.is_one_server() && script.analysis.may_count_receivers(call.request);
         plan.reads_clock = script.analysis.may_read_clock(call.request);
     }
     plan.way = choose_way(script, call, circumstances, &plan);
@@ -112,6 +121,7 @@ pub fn plan(script: Option<&Script>, call: &Call<'_>, circumstances: &Circumstan
         Err(_) if plan.writes && is_one_server => Reach::All,
         _ => Reach::Groups,
     };
+    plan.selects = plan.reach == Reach::All && script.is_some_and(|script| selects(script, call.request));
     // Without notes, a single server publishes at once.
     plan.is_confined = proof.is_ok() && (!plan.publishes || plan.leaves_notes() || !is_one_server);
     plan
@@ -181,6 +191,9 @@ fn choose_way(script: Option<&Script>, call: &Call<'_>, circumstances: &Circumst
         Some(_) if is_in_transaction && !is_certain(call, plan) => CallWay::OnCopies,
         // A sandbox in a record would hide from prepare and commit which rights its script needs.
         Some(_) if circumstances.occasion == (Occasion::Transaction { needs_records: true }) => CallWay::OnCopies,
+        // Without a proof it may never publish, so it leaves for copies only when it does.
+        Some(_) if plan.counts_receivers && plan.proof.is_ok() => CallWay::OnCopies,
+        Some(script) if circumstances.is_heard && may_undo_writes(&script.analysis, circumstances, plan) => CallWay::OnCopies,
         Some(script) if script.has_just_roamed() && is_likely_to_roam(call, circumstances, plan) => CallWay::OnCopies,
         Some(_) => CallWay::Sandboxed,
     }
@@ -211,7 +224,15 @@ fn needs_sandbox(analysis: &Analysis, call: &Call<'_>, circumstances: &Circumsta
 
 /// Whether the sandbox will refuse the call nothing. Without keys it has no place for notes, and refuses to publish.
 fn is_certain(call: &Call<'_>, plan: &CallPlan) -> bool {
-    plan.proof.is_ok() && call.keys > 0
+    plan.proof.is_ok() && call.keys > 0 && !plan.counts_receivers
+}
+
+/// Whether a run in place may write, and then be undone and start again. Subscribers would hear of both.
+fn may_undo_writes(analysis: &Analysis, circumstances: &Circumstances<'_>, plan: &CallPlan) -> bool {
+    let may_start_again = circumstances.undeclared_keys_max > 0 && circumstances.occasion != Occasion::Retry;
+    let calls_write =
+        analysis.commands().is_none_or(|commands| commands.iter().any(|spec| spec.is_write() || !spec.subcommands.is_empty()));
+    may_start_again && plan.proof.is_err() && plan.writes && calls_write
 }
 
 /// Whether `call` should begin on copies, after a call that has needed them.
@@ -235,7 +256,7 @@ fn options(script: &Script, call: &Call<'_>, circumstances: &Circumstances<'_>, 
     let follows_history = matches!(circumstances.occasion, Occasion::Alone | Occasion::Pipeline);
     let mut options = Options::MAY_WRITE;
     // The notes of a restricted user's call are read in any case.
-    options.set(Options::MAY_PUBLISH, call.keys > 0 && (plan.publishes || is_checked));
+    options.set(Options::MAY_PUBLISH, call.keys > 0 && (plan.publishes || is_checked) && !plan.counts_receivers);
     options.set(Options::NOTES_DENIALS, is_checked);
     options.set(Options::MAY_START_AGAIN, follows_history || circumstances.occasion == Occasion::Retry);
     options.set(Options::EXPECTS_COPIES, follows_history && script.has_roamed());
@@ -247,6 +268,12 @@ fn options(script: &Script, call: &Call<'_>, circumstances: &Circumstances<'_>, 
 fn publishes(script: &Script, call: &Request, is_proven: bool) -> bool {
     let is_name = |word: &[u8]| word.eq_ignore_ascii_case(b"publish") || word.eq_ignore_ascii_case(b"spublish");
     script.analysis.may_publish(Some(call)) && (is_proven || script.spells_publish || call.args_from(ARGUMENTS).any(is_name))
+}
+
+/// As with PUBLISH, the word must occur if the analysis allows any command.
+fn selects(script: &Script, call: &Request) -> bool {
+    let is_spelt = script.spells_select || call.args_from(ARGUMENTS).any(|word| word.eq_ignore_ascii_case(b"select"));
+    is_spelt && script.analysis.may_select(call)
 }
 
 /// Whether `call` may build the name of one of weft's internal keys.

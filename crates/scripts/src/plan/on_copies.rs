@@ -26,6 +26,8 @@ pub struct CopiesPlan {
     pub is_straight_line: bool,
     /// See [`Analysis::may_stop_early`].
     pub may_stop_early: bool,
+    /// Its script may use the reply to a PUBLISH.
+    pub counts_receivers: bool,
     /// Why it cannot join a group. `None` if it may.
     pub ungrouped: Option<Ungrouped>,
 }
@@ -42,6 +44,7 @@ impl CopiesPlan {
             only_sets: analysis.commands().is_some_and(|commands| commands.iter().all(is_set)),
             is_straight_line: analysis.is_straight_line(),
             may_stop_early: analysis.may_stop_early(),
+            counts_receivers: analysis.may_count_receivers(call.request),
             ungrouped: None,
         };
         if Optimization::Proofs.is_allowed() {

@@ -23,6 +23,7 @@ struct Case {
     user: Option<User>,
     occasion: Occasion,
     is_spread: bool,
+    is_heard: bool,
 }
 
 impl Case {
@@ -35,6 +36,7 @@ impl Case {
             user: None,
             occasion: Occasion::Alone,
             is_spread: false,
+            is_heard: false,
         }
     }
 
@@ -65,7 +67,14 @@ impl Case {
         let call = Call { spec: command::lookup(request).unwrap(), request, db: 0, keys, hidden: 0, is_spread: *is_spread };
         read(
             &call,
-            &Circumstances { map: &map, deployment: *deployment, user: user.as_ref(), undeclared_keys_max: 100, occasion: *occasion },
+            &Circumstances {
+                map: &map,
+                deployment: *deployment,
+                user: user.as_ref(),
+                undeclared_keys_max: 100,
+                is_heard: self.is_heard,
+                occasion: *occasion,
+            },
         )
     }
 
@@ -206,5 +215,36 @@ fn a_call_on_copies_joins_a_group_unless_it_could_notice_the_others() {
         (Case::new("return redis.call('GET', KEYS[1])", "2 a b"), Some(Ungrouped::OnlyReads)),
     ] {
         assert_eq!(case.ungrouped(), obstacle);
+    }
+}
+
+#[test]
+fn a_call_that_counts_receivers_publishes_only_on_copies() {
+    const COUNTING: &str = "return redis.call('PUBLISH', 'news', redis.call('GET', KEYS[1]))";
+    const ROAMING_AND_COUNTING: &str = "return redis.call('PUBLISH', 'news', redis.call('GET', redis.call('GET', KEYS[1])))";
+    for (case, way) in [
+        (Case::new(COUNTING, "1 a"), CallWay::OnCopies),
+        (Case::new(COUNTING, "1 a").on(Occasion::Transaction { needs_records: false }), CallWay::OnCopies),
+        (Case::new(ROAMING_AND_COUNTING, "1 a"), CallWay::Sandboxed),
+        (Case::new(ROAMING_AND_COUNTING, "1 a").by("~a &* +@all"), CallWay::Sandboxed),
+    ] {
+        let plan = case.plan();
+        assert_eq!(plan.way, way);
+        assert!(plan.may_stray() && !plan.options.contains(Options::MAY_PUBLISH));
+    }
+    assert_eq!(Case::new(COUNTING, "1 a").at(Deployment::OneServer).way(), CallWay::Guarded);
+}
+
+#[test]
+fn a_call_whose_undo_subscribers_could_hear_runs_on_copies() {
+    for (case, way) in [
+        (Case::new(ROAMING, "1 {a}"), CallWay::OnCopies),
+        (Case::new(ROAMING, "1 {a}").on(Occasion::WholeTransaction), CallWay::OnCopies),
+        (Case::new(ROAMING, "1 {a}").on(Occasion::Retry), CallWay::Sandboxed),
+        (Case::new("return redis.call('GET', redis.call('GET', KEYS[1]))", "1 a"), CallWay::Sandboxed),
+        (Case::new(PUBLISHING, "1 a"), CallWay::Sandboxed),
+        (Case::new(PROVEN, "1 a"), CallWay::Guarded),
+    ] {
+        assert_eq!(Case { is_heard: true, ..case }.way(), way);
     }
 }

@@ -35,6 +35,8 @@ bitflags! {
         const HAS_STAND_INS = letter(b's');
         /// On copies: it shares a budget with the other calls of its group.
         const IS_IN_GROUP = letter(b'q');
+        /// On copies: it may use the reply to a PUBLISH.
+        const COUNTS_RECEIVERS = letter(b'c');
         /// On copies, any of these makes all of its commands take the general path.
         const NEEDS_CHECKS = Self::IS_MONITORED.bits() | Self::IS_METERED.bits() | Self::NOTES_USE.bits() | Self::HAS_STAND_INS.bits();
     }

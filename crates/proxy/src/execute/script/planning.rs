@@ -23,7 +23,10 @@ impl<'a> CallPlanner<'a> {
     pub(crate) fn new(services: &'a Services, map: &'a SlotMap, user: Option<&'a User>, occasion: Occasion) -> Self {
         let deployment = services.scripts.cache.deployment();
         let undeclared_keys_max = services.undeclared_keys_max();
-        Self { services, circumstances: Circumstances { map, deployment, user, undeclared_keys_max, occasion } }
+        // A shard may hide its setting, or have got it since the last probe.
+        let abilities = services.engine.shards.abilities();
+        let is_heard = abilities.notifies_writes || !abilities.notify_without_writes && services.pubsub.has_notification_subscribers();
+        Self { services, circumstances: Circumstances { map, deployment, user, undeclared_keys_max, is_heard, occasion } }
     }
 
     pub(crate) fn plan(&self, script: Option<&Script>, call: &Call<'_>) -> CallPlan {
