@@ -21,6 +21,20 @@
 //! | a restored backup is one instant of the order | [`histories`] |
 //!
 //! A seed repeats the world, the programs and the choice of events, but not the timing of threads. So a repetition runs until it fails.
+//!
+//! To test the checks themselves, worlds with `wait_replicas: 0` or too weak a `pipeline_order` must fail. The swarm has these limits:
+//!
+//! - It allows the documented differences in `tests/swarm/orders/limits.rs`. A flush that is over 4 s late is
+//!   not among them, so it can cause a finding.
+//! - It may give up the search for one program in a hundred, and allows 25 s beyond the timeouts for a busy machine.
+//! - Where a failover can lose writes, it judges only cross-shard transactions, because Redis itself loses plain writes there.
+//! - Worlds with lagging replicas have no Sentinel and no older weft, and their frozen primaries never wake.
+//! - A partition begins while every shard is protected. After a lossless failover, the next event waits until
+//!   each weft has reached each primary.
+//! - It does not judge the queues in a backup, or a backup that overlaps a flush.
+//!
+//! `make soak` also fails if some way of `weft_ways_total` was never taken. `WEFT_WITH=Partition,Elections` selects worlds by their
+//! features. `WEFT_PROGRAM` and `WEFT_EARLIER` name other builds for this release and the previous one.
 
 mod bystanders;
 mod events;

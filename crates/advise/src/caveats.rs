@@ -1,4 +1,14 @@
 //! The notes before the verdict. They say which part of the traffic was not heard, and what had to be guessed.
+//!
+//! | It listens to | It does not hear |
+//! |---|---|
+//! | a replica | the reads at the primary; scripts appear as their writes |
+//! | a primary with replicas | the reads at the replicas |
+//! | a node of a cluster | the other nodes, and requests that the cluster refuses |
+//! | a weft | the clients of other wefts |
+//!
+//! MONITOR does not show administrative commands. If the server answers faster than a client sends, it shows no pipeline either, although
+//! there may be one behind weft.
 
 use crate::call::{Call, Kind};
 use crate::source::{Source, SourceKind};

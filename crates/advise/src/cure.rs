@@ -1,6 +1,8 @@
 //! Chooses the remedies: each must save CPU time after those before it, and must not crowd a shard.
 //!
 //! All forecasts here are for the average placement, so that keys which meet by chance neither hide a remedy nor suggest one.
+//!
+//! `multi_key: split` is suggested if the keys concerned are only set, read and deleted, and either expire or are mostly read.
 
 use foldhash::HashSet;
 use weft_settings::affinity::{Edit, Rule};

@@ -1,4 +1,14 @@
 //! The result of the analysis. Its fields are those of `--json`: shares go from 0 to 1, and CPU is a multiple of one server's.
+//!
+//! | Field | Meaning |
+//! |---|---|
+//! | `verdict.choice` | `weft`, `one_server` or `cluster_with_tags` |
+//! | `verdict.uncertain` | present and true if the verdict is uncertain; `notes` says why |
+//! | `verdict.busiest.rotates` | present and true if the name of the busiest key changes with the time |
+//! | `memory` | of a live server: the bytes of its `data`, of the `shards`, and of the `largest_keys` and `largest_groups` |
+//! | `cures`, `rejected` | what it suggests and what it warns of; each sets one of `affinity`, `hash_tags`, `split` and `unordered` |
+//! | `config` | the lines for `proxy.yaml`; `affinity` includes the rules in force |
+//! | `next_steps` | each has a `text` and `commands` |
 
 use std::collections::{BTreeMap, BTreeSet};
 

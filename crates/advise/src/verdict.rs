@@ -1,5 +1,21 @@
 //! Chooses between weft, one server and a plain cluster. A choice must first be able to run the requests, and then share their load,
 //! unless the server is short of memory.
+//!
+//! The verdict assumes that the cures are applied. It rules these out:
+//!
+//! | Ruled out | If |
+//! |---|---|
+//! | any shards | one key, group or sharded channel has most of the work, or most commands are PUBLISH or concern the whole keyspace |
+//! | | the application uses a search index |
+//! | weft | it would refuse too many requests or, under `allkeys-*`, too many writes |
+//! | | even behind a shared tier, the busiest shard would have most of one server's work |
+//! | a plain cluster | a sampled request has keys of several groups, or the keys of a command are not known |
+//! | | a script declares none of its keys, looks at the whole keyspace, or has the flag `no-cluster` |
+//! | | a client uses another database than 0, SORT with BY or GET, keyspace events, or SSUBSCRIBE across slots |
+//! | | too many commands are PUBLISH, which every node handles |
+//!
+//! If both remain, it chooses weft where rules spare new names for keys, and otherwise the cluster. If neither does, it chooses one server.
+//! The verdict is uncertain if only a replica or one node of a cluster was heard, or the keys of a command are unknown.
 
 use serde::Serialize;
 use weft_routing::slot_map::Mode;

@@ -2,6 +2,9 @@
 //!
 //! `weft doctor`, the console, the metric `weft_problem` and the manual all take their names, severities and texts from here. A check
 //! only adds what it has seen, and where.
+//!
+//! In front of a single server, the checks `scripts`, `rights` and `clock` only warn. With several shards, `/readyz` fails when one of them
+//! is fatal. `memory_low` and `many_clients` begin at 90 % of the limit, and `memory_low` leaves out shards with an `allkeys-*` policy.
 
 use super::{Finding, Severity};
 

@@ -2,6 +2,16 @@
 //!
 //! A client can hit a limit thousands of times a second, and lines that name different clients do not repeat. So each worker logs each limit
 //! [seldom](Seldom), with a count. The level `debug` has the events in between.
+//!
+//! | `limit` | What exceeded it |
+//! |---|---|
+//! | a setting under `limits`, `transactions` or `upstream` | what that setting limits; `limits.client_idle_timeout_ms` has the level `info` |
+//! | `memory` | a request, a reply, or what clients keep |
+//! | `descriptors` | a new client |
+//! | `unauthenticated` | a request of more than 10 arguments, or an argument of more than 16 KiB, before AUTH |
+//! | `protocol` | the number of a request's arguments, or 4 GiB |
+//! | `proto-max-bulk-len` | a value that weft must copy to a shard with this limit |
+//! | `users`, `explain` | the number or size of all ACL users, or the command of a WEFT EXPLAIN |
 
 use std::cell::RefCell;
 use std::collections::HashMap;

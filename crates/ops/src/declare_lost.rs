@@ -7,6 +7,11 @@
 //! |---|---|
 //! | *gone*: no server answers | are decided here, by the records of the other shards |
 //! | *emptied*: a static shard's server answers, and lacks the layout | are resolved as usual once that server has got it, because new ones begin then |
+//!
+//! It refuses to run while the shard's address accepts connections, unless that server lacks the layout. It also refuses while the cluster
+//! still counts on the node or one of its replicas, and while a replica that the sentinels name accepts connections. It cannot name a
+//! transaction's keys on the lost shard. With `--apply` it pauses a running reshard. A second run shows what the first one committed as
+//! `torn`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

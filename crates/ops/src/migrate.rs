@@ -2,6 +2,15 @@
 //!
 //! After the `checks`, one process is the `mover`. It keeps the standby a `mirror` of the side that serves, and carries out switches. All
 //! state is in the [layout](weft_shards::topology::layout), and other processes leave their orders there. One that finds no mover becomes it.
+//!
+//! Neither `--finish` nor `--cancel` deletes a key. The retired servers redirect every weft and command to the
+//! new ones until you empty them with FLUSHALL. Copies of them do not.
+//!
+//! | Case | Result |
+//! |---|---|
+//! | the first shard of the serving side dies in a switch | Commands fail until it is back, because only it knows the outcome. |
+//! | the node with slot 0 is down, between the switch to a cluster and `--finish` | Wefts open no new connection to any node. |
+//! | the source is lost after the switch, and all static servers of the target have restarted | New wefts wait for `--finish --accept deletions`. |
 
 mod checks;
 mod mirror;

@@ -7,6 +7,11 @@
 //! 5. All keys are compared, and the `report` is made.
 //!
 //! MONITOR shows no replies. So the target is compared with the reference, and not with the recorded server.
+//!
+//! Up to 1,000 recorded clients have connections at a time.
+//! Keys from `--rdb` get the TTL that they had at the start of the log. Of `--config`, the replay uses the number and kind of shards,
+//! `affinity`, `databases`, `isolation`, `pipeline_order`, `transactions` and `limits`. The shards get even shares of the slots.
+//! A target that cannot list its keys, such as twemproxy, must only lack those of the log.
 
 mod clients;
 mod compare;

@@ -3,6 +3,17 @@
 //! The command talks to the shards alone. All of its state is in the [layout](weft_shards::topology::layout), so another run can take over at any
 //! moment. Slots move in steps (`step`). Their keys are copied in the background (`copy`), and then all proxies change over at once.
 //! It deletes and overwrites only what it has copied itself (`inventory`).
+//!
+//! A step has up to 2,048 slots. `--add` gives the new server an average share or, together with `--remove`, the keys of the removed shard.
+//! The percentage and the time left come from a sample of 2,000 keys in each database of a source. At a switch, only shard channels can
+//! lose messages, unless the first shard is removed.
+//!
+//! | Failure | Result |
+//! |---|---|
+//! | `weft reshard` dies | Clients continue, after `--hold-ms` at the latest. Run `--resume`. |
+//! | a weft does not answer for six seconds, also in a migration | The command closes its connections. Its clients get errors until it has read the new layout. |
+//! | a shard restarts or fails over, or a client flushes | The step begins again. The command gives up after five minutes of failures. |
+//! | the shard that gives the slots away dies in a switch | The others serve again after twice `--hold-ms`. In a change of rules, all wait for the first shard. |
 
 mod check;
 mod copy;

@@ -1,4 +1,16 @@
 //! The rows of one transaction: their commands, the cursor after them, and which row an error belongs to.
+//!
+//! | A row | Result |
+//! |---|---|
+//! | is malformed, has another command or the wrong number of arguments, or has more than 64 MiB with its scripts | its INSERT fails with `check_violation` |
+//! | has a command or selects a database that the server lacks, or cannot be converted to UTF-8 | it is **skipped**: none of its commands runs |
+//! | gets `ERR` when it is queued, as for a key of weft's own or a transaction that is too long | it is skipped |
+//! | has only commands that weft refuses singly, within the reply of EXEC | it is skipped |
+//! | gets another refusal, such as `NOPERM`, `OOM`, `UNAVAILABLE`, or `CROSSSLOT` for a script's SELECT or MOVE | the relay waits, and so do all later rows |
+//! | has a command that fails when it runs, or gets `TXNTORN` | it is **failed**: its other commands are applied |
+//! | is applied, but the relay dies or loses its connection before it has recorded the replies | it is **unanswered**: a command may have failed unseen |
+//!
+//! A server that is out of memory refuses every transaction, so an outbox that only deletes then deletes its keys one by one.
 
 use std::collections::HashMap;
 

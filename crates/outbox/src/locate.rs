@@ -2,6 +2,8 @@
 //!
 //! The two servers cannot be read at one instant. So the database is read before and after Redis. If it has not changed meanwhile, a
 //! cursor that does not fit it proves a loss. If it has, another relay is at work, and nothing is concluded.
+//!
+//! A database that resumes after lost commits gets a new name for its cursor, and leaves the old one alone: another database may use it.
 
 use anyhow::{Context as _, Result, bail};
 

@@ -10,6 +10,17 @@
 //! | the cursor does not fit the database | it applies nothing, and looks again until an operator has decided |
 //!
 //! Time only paces the relay. No decision depends on it.
+//!
+//! Each relay repeats these steps:
+//!
+//! 1. It reads the cursor, and checks it against the database.
+//! 2. It moves up to 500 committed rows to the log, which gives them their positions. Ids would not do, because they commit out of order.
+//! 3. It sends MULTI, the commands of the rows after the cursor, a SET of the cursor, and `EXEC IFEQ` with the old cursor. On a server
+//!    without conditions it uses WATCH.
+//! 4. It notes the new cursor in the database, with the commands that have failed.
+//!
+//! A relay sends only positions that its own synchronous commit has covered, so a synchronous standby has them too. An idle relay asks the
+//! database every `--poll-ms`, and Redis every second.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};

@@ -5,6 +5,8 @@
 //!
 //! `weft_outbox_check` in `schema.sql` makes the same checks at INSERT. The relay still needs its own, for rows that are older than that
 //! trigger, and for those that an operator has corrected.
+//!
+//! EVALSHA is refused, because a server may lose its scripts. The relay asks the server about a command that weft does not know.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

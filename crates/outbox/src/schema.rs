@@ -1,4 +1,7 @@
 //! The SQL of `weft outbox schema`: `schema.sql`, with the limits and the commands that its check at INSERT needs.
+//!
+//! The tables have format 2, in `weft_outbox_state.format`, and the cursor has format 1, in its JSON. A relay applies nothing if it meets
+//! another one. Empty tables, as a dump of the schema or a TRUNCATE leaves them, start a new outbox with a new cursor.
 
 use weft_redis::command;
 

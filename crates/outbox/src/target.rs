@@ -1,4 +1,6 @@
 //! The connection to Redis: a weft, or a single server.
+//!
+//! The relay recognizes a static shard of weft by its key `__weft:m`, so only if its user may read that key.
 
 mod connection;
 

@@ -15,6 +15,9 @@
 //!
 //! A session that waits does not read its socket, so it would not notice that its client has closed. Each worker checks its sessions
 //! periodically instead, and more often while many clients connect.
+//!
+//! The budget is half of `limits.clients_bytes_max` but at least 8 MiB, and a quarter of the file descriptors for clients. Each client is
+//! charged twice the size of its requests, and its session.
 
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};

@@ -7,6 +7,10 @@
 //! A detour is a [snapshot](weft_txn::protocol::snapshot), so it respects locks. INFO goes before each round trip in place of the
 //! check, and tells that the server is a primary. A detour begins only if a shard answers INFO and has blocked clients. So a shard that is
 //! merely slow does no read twice. One that is slow to accept connections is not even asked: a pause delays no handshake.
+//!
+//! Reads, and read-only scripts of one participant, make detours. Reads of locked keys wait, and so does whatever runs on copies or follows
+//! a write in a pipeline. WATCH, DUMP, XINFO, XPENDING, blocking reads, commands for all shards, and scripts inside MULTI or of restricted
+//! users may wait too.
 
 use std::collections::BTreeMap;
 use std::pin::pin;

@@ -5,6 +5,15 @@
 //! never fit, it is refused before anything of it is sent.
 //!
 //! The weights are estimates: the growth of a release build's peak memory for each key, at 8,000 to 200,000 keys, rounded up.
+//!
+//! | In one command | 256 MiB allow about |
+//! |---|---|
+//! | keys of a read on one static shard or slot | 1,500,000 |
+//! | keys of a cross-shard MGET, MSET, DEL or EXISTS | 250,000 |
+//! | keys of a cross-shard SUNION, SORT or script | 80,000 |
+//! | the same with names of 1 KiB | 7,000 |
+//! | names in the reply to KEYS | 1,000,000 |
+//! | values that are copied between shards | 40 MiB |
 
 use weft_redis::command::{self, CommandSpec, Handling, Keys};
 use weft_redis::resp::Request;

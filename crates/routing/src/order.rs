@@ -10,6 +10,8 @@
 //! | [`round`], with [`profile`] and [`components`] | which jobs run next, and whether they lock their keys first |
 //! | [`progress`] | when a round may be sent behind others, and when it may go again |
 //! | [`retry`] | how a request that has not run is tried again |
+//!
+//! With `none`, AUTH, HELLO, WATCH, CLIENT, subscriptions, blocking commands and a SELECT of another database keep their order too.
 
 pub mod components;
 pub mod lane;

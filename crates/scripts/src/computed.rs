@@ -5,6 +5,10 @@
 //! On copies, a key that every path through the script uses is a [hidden key](CrossShardCommand::add_computed_keys) from the first run on.
 //! The others are *conditional*: the [search](crate::Search) locks each when a run has reached it. Otherwise a call would wait for the lock
 //! or the shard of a key that it skips. Their names still let the call join a group, and keep its place in a pipeline.
+//!
+//! If the keys are at several participants, the call begins in place, because it may not take the branch that uses such a key. After a call
+//! has used one, later calls begin on copies, until one of them needs no such key. A script that uses `#KEYS` or loops over KEYS does not
+//! get its computed keys declared.
 
 use std::collections::HashSet;
 

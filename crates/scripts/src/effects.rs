@@ -2,6 +2,12 @@
 //!
 //! That is the same for a whole copy and for a [partial copy](crate::partial_copy). If a call overwrites the key, or has no such command,
 //! the key gets the value of its copy instead.
+//!
+//! weft also prefers the value of a whole copy where commands might give another result, or cost more:
+//!
+//! - The key or its fields may expire or be evicted before commit, or its DUMP has a type that weft does not know.
+//! - Its shard has another version than the one that ran the script, or denies one of the commands.
+//! - The script's writes exceed 64 KiB, or some 200 calls.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -15,6 +15,28 @@
 //!
 //! A read of a key that no earlier call has written needs no rule: it becomes a [`Question`] to the key's shard. Any other call without a
 //! rule wants the whole value. So a missing rule costs time, and never gives a wrong result.
+//!
+//! | Value | Calls that cost only what they touch |
+//! |---|---|
+//! | any, also of a module | every read of one key, except DUMP and PFCOUNT, before the first write to it; EXISTS, DEL, EXPIRE and similar commands; being overwritten |
+//! | hash | all that name their fields; HLEN |
+//! | set | all that name their members; SCARD, SPOP, SRANDMEMBER; SMOVE |
+//! | list | pushes, pops, LMOVE, LMPOP, LLEN; LINDEX, LSET, LRANGE, LTRIM, LREM and LINSERT cost the distance from the nearer end |
+//! | sorted set | all that name their members; pops, ZMPOP, ZCARD, ZCOUNT, ranges by score or name; ranges by rank cost the distance from the nearer end, and ZRANK after a write the members of equal score |
+//! | several sets or sorted sets | an intersection costs its smallest source, and a difference its first |
+//! | stream | XADD, XTRIM, XDEL, XLEN, XRANGE, XREVRANGE, XACK, XCLAIM, XAUTOCLAIM, XREAD, XREADGROUP, XPENDING, XGROUP |
+//! | string | APPEND, SETRANGE, GETRANGE, SETBIT, GETBIT, BITFIELD, STRLEN, BITCOUNT of a range; offsets count from the start |
+//!
+//! weft copies the whole value in these cases:
+//!
+//! - Any other call uses it, or one with an option that Redis 7.0 lacks. Examples are RENAME, a union, JSON.SET, and HSCAN after HSET.
+//! - The runs or calls so far have cost more than that copy. So it is when each element names the next one, or the calls touch a
+//!   sixteenth of the value.
+//! - It is a set on a server whose members can expire, and STTL does not show that those of the partial copy stay.
+//! - The call prolongs the life of a key that would expire within `lock_wait_timeout_ms` and `patience_ms` together, 15 s.
+//!
+//! weft could instead send each call to its key's shard, and undo the writes there. But a tried write breaks other clients' watches and
+//! sends keyspace notifications, and a tried XTRIM takes time in proportion to the stream.
 
 mod hint;
 mod key;

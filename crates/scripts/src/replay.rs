@@ -9,6 +9,15 @@
 //!
 //! Neither causes a notification unless the key has vanished. [`fields`] does the same for the fields of a hash. A key whose writes might have
 //! another result at commit is left out, and [commits as usual](crate::copy::written). So are the keys that are computed from it.
+//!
+//! A key is left out in these cases:
+//!
+//! - A module writes it, other than with a command of JSON, Bloom filters or vector sets for that key alone.
+//! - It is computed from a key of another participant, or from one that may change before commit and that weft cannot restore: a large one,
+//!   one that it only reads, or one with fields that expire.
+//! - Its time ends during the run, or its shard has another version than the one that ran the script.
+//! - A script's writes cross the shards of a cache. Or they exceed an eighth of `limits.clients_bytes_max`,
+//!   `transactions.compute_bytes_max`, or 64 KiB in a group of scripts.
 
 mod fields;
 

@@ -35,6 +35,16 @@
 //! The sandbox is one line of text. It goes on the first line of the script, after the line that begins with `#!` if there is one. So the
 //! lines in errors stay the client's. This module also restores the client's digest in errors. A function becomes a script first:
 //! [`source`]. Scripts that are seldom called share one sandbox (`runner`).
+//!
+//! The undo log takes a DUMP of a value whose encoding it does not know, and before any command or option that it does not know. So an XADD
+//! with IDMP takes time in proportion to the stream.
+//!
+//! - DEL, UNLINK and RENAME keep a value above 16 KiB under an internal name until the script ends. They take a DUMP instead while the
+//!   shard has subscribers of keyspace notifications or patterns.
+//! - For XDEL and trims of a stream with more than 1,000 entries, it records the removed entries. No command puts an entry back before
+//!   later ones, so the undo itself adds all entries again. A script that has once needed copies goes there before such a command, and
+//!   needs no such undo.
+//! - Where members of a set can expire, it takes a DUMP before SPOP, and before it would record a member that may expire.
 
 pub(super) mod budget;
 mod link;

@@ -15,6 +15,9 @@
 //!
 //! The search keeps its locks from one round to the next, so other clients cannot lead each run to other keys. That is only for progress:
 //! each round reads all values anew under all of its locks.
+//!
+//! A script whose loops have no exit is not cut. A run with stand-ins never counts. Among keys that are locked already, weft fetches ahead
+//! instead: 8 keys after the second such run, then 64, and so on.
 
 mod needs;
 

@@ -4,6 +4,16 @@
 //! (`discovery`); both are pure. [`Topology`] is the control plane that keeps the current one. Workers hold a receiver, plan each
 //! request against one snapshot and never wait for a refresh. A redirect in a reply is only a reason to ask the known nodes again. weft
 //! dials only addresses that the configuration or a node's own answer has named.
+//!
+//! These requests go to the shards in the background:
+//!
+//! | For | When | Sent by |
+//! |---|---|---|
+//! | the layout of a static shard | every second; every five while idle | each weft |
+//! | its server's role and identity | every 1 to 30 s | each weft |
+//! | the slots of a cluster | every `topology.cluster.refresh_interval_ms`; up to ten times a second after redirects or failures | each weft |
+//! | the sweeper, which scans 50,000 keys a round | every `sweep.interval_ms` | one weft at a time |
+//! | the transactions in doubt | the same; every second during trouble | one weft at a time |
 
 mod abilities;
 mod anonymous;

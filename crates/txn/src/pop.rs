@@ -13,6 +13,9 @@
 //!
 //! The step may have to wait for a lock while it has that hold, and so out of the global order. To break a cycle of such waits, it soon
 //! releases the hold. The caller then starts again.
+//!
+//! The deadline is four fifths of `upstream.reply_timeout_ms`. There is none at a shard that forbids scripts or TIME, while a slot moves
+//! key by key, for XREADGROUP, and for a BLMOVE across shards.
 
 use std::cell::Cell;
 use std::pin::pin;

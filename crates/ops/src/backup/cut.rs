@@ -7,6 +7,9 @@
 //! | a server is slow to pause | the others go on at once, because it may be waiting for one of them in MIGRATE |
 //! | the pause runs out, a key changes, a slot moves, or a flush is under way | the cut is dropped, and tried again |
 //! | a shard has another server, or the layout has switched | the attempt fails |
+//!
+//! The backup waits for the end of an atomic slot migration, which its pause would cancel. If no attempt succeeds, the folder keeps the
+//! longest one, which is not of one instant and lacks the keys that were not read yet.
 
 use std::cell::RefCell;
 use std::rc::Rc;

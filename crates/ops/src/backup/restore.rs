@@ -6,6 +6,20 @@
 //!    and one of a pending transaction by its `replay`.
 //!
 //! Empty shards are written behind a `seal`, and shards that serve through a `proxy`.
+//!
+//! Memory must hold the largest value, and a few bytes for each key. At the end the command waits up to five minutes for replicas, and a
+//! server with `save` but without `appendonly` writes a snapshot. Clients that bypass weft do not see the seal. TTLs that the scripts of
+//! pending transactions set count from the restore, and so do the IDs of `XADD *`.
+//!
+//! With `--live`:
+//!
+//! - It rejects a value that exceeds a request limit, and a key whose script was pending at the cut.
+//! - It stops before a server fills up. The keys restored until then stay. It lets a cache evict, unless it has to replay writes that
+//!   clients made during the backup.
+//! - Like any weft, it stores its layout on static shards that have none.
+//!
+//! Of RDB files, weft's own keys are left out, with a warning if they include locks. So is module data outside of keys, which needs
+//! `--accept indexes` except with `--live`. A `.base.rdb` is rejected, because it lacks the writes since the last rewrite.
 
 mod conflicts;
 pub(crate) mod input;

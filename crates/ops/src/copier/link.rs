@@ -2,6 +2,10 @@
 //!
 //! A thread of its own receives it into a spool, as fast as the server sends. So neither a slow target nor a blocked pipe prolongs the
 //! server's fork, or fills its output buffer.
+//!
+//! The spool of each server is limited to twice its memory plus 4 GiB. INFO lists the reader with `port=0`. It never counts for WAIT, and
+//! cannot be promoted. A sentinel lists it as a replica that is down, until SENTINEL RESET. After an interruption of five seconds, or
+//! beyond `repl-backlog-size`, the copy begins again.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

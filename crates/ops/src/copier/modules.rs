@@ -3,6 +3,8 @@
 //! - No command exports a search index. So a target must have indexes of the same names already, and fills them from the copies.
 //! - TS.CREATERULE cannot restore the open bucket of a compaction rule, and needs both series at one server. So a series with a rule is
 //!   not copied.
+//!
+//! These checks need `FT._LIST` and `TS.INFO`.
 
 use std::collections::BTreeSet;
 

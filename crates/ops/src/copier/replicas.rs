@@ -1,4 +1,7 @@
 //! Which of those that follow a primary a copy may read, and which it has to wait for. Their [`Identity`] decides both.
+//!
+//! With `--read replicas`, the read-only replica that is furthest ahead forks instead. If a shard has none, weft warns and reads its
+//! primary. The copy begins again if that replica is promoted, gets another primary or stalls for 15 s.
 
 use std::sync::Arc;
 use std::time::Instant;

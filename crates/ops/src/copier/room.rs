@@ -7,6 +7,8 @@
 //! | after the last copy | the target must not have evicted anything |
 //!
 //! A *cache*, which has an `allkeys-*` policy, may lose any key at any time. A copy to one only warns.
+//!
+//! A reshard that stops for lack of room deletes the copies of its step.
 
 use std::collections::{HashMap, HashSet};
 

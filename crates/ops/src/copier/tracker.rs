@@ -9,6 +9,10 @@
 //! | what consumers do to a stream | if a server has counted such a command, the `streams` are read again |
 //! | keys that move with their slot, to a node that was listed before | that slot is listed again |
 //! | which database was flushed | each one is copied anew that has no *witness*: a copied key that is unchanged and still exists |
+//!
+//! Before Redis 7.2, or without permission for CLIENT NO-TOUCH, a DUMP counts as a use for LRU and LFU. DUMP blocks a server for as long as
+//! the value takes. Streams, values of modules and hashes whose fields can expire must fit whole into its free memory and output limits.
+//! Large keys that change all the time are read while clients are held. So are all streams with groups, while any consumer is active.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::{Duration, Instant};

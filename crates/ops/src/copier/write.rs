@@ -2,6 +2,8 @@
 //!
 //! A server passes on only commands that have changed something, with absolute times and without chance. So their conditions have held,
 //! and can be left out.
+//!
+//! After a trim with both `~` and ACKED, the copy of a stream may keep some acknowledged entries.
 
 use bytes::Bytes;
 use weft_redis::command::{self, Access, CommandSpec, KeyError, Keys};

@@ -1,4 +1,13 @@
 //! Reads a saved log, which may be compressed. Its first bytes tell the format, so this also works for a pipe.
+//!
+//! A log may come in these forms:
+//!
+//! - as UTF-8, or UTF-16 with a byte-order mark, and compressed with gzip or zstd, even if the compression was interrupted;
+//! - with any prefix on each line, such as that of `docker logs -t`, Compose or `grep -n`, and with a terminal's colours;
+//! - with each line inside a JSON string, as in Docker's log files, or inside a field of a CSV export;
+//! - with lines that were shortened after their keys.
+//!
+//! Of a line it reads 2 MiB, and `weft advise` places 128 keys of a request.
 
 use std::io::{BufRead as _, BufReader, Cursor, ErrorKind, Read};
 

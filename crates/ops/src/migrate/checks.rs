@@ -1,4 +1,9 @@
 //! What must hold before a migration begins, and before each switch. The findings read like those of `weft doctor`.
+//!
+//! The check `deletions` suspects a loss if a server has restarted without an append-only file, or if over 1,000 keys and a tenth of all
+//! are gone. weft finds writers by each client's last command and, before a switch, by a second of MONITOR. A switch is also refused while
+//! a weft cannot reach the other side, or a replica is two seconds behind. A server with `save` but without `appendonly` writes a snapshot
+//! first.
 
 use std::collections::BTreeSet;
 

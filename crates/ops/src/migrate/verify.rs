@@ -2,6 +2,9 @@
 //!
 //! The standby is always a little behind, so a key that differs is only a *suspect*. It is named if it still differs when the mover has
 //! copied all changes so far, and no client has changed it meanwhile. If one has, it is only counted.
+//!
+//! `--verify` exits with 1 if it names a key, and `--resume` then copies everything again. It cannot judge keys that are being written or
+//! about to expire, the delivery statistics of streams, or modules' values whose DUMPs differ.
 
 use std::collections::HashMap;
 use std::time::Instant;

@@ -2,6 +2,10 @@
 //!
 //! A difference is excused only by a [`Doubt`] about that step or its keys, and is then left unjudged. After an excused step, the target gets
 //! the reference's state of its keys. So chance and clocks do not spread to later requests, and one fault is reported once.
+//!
+//! A key that gets the reference's state, and had no expiry at the target before, is not judged at the end. The keys of a script are those
+//! that it declares, and those that it used in the recording. It may use others in the replay. So after such a script was not judged,
+//! neither are differences in keys whose names begin like its undeclared ones.
 
 use std::collections::{BTreeSet, HashMap};
 

@@ -1,4 +1,8 @@
 //! What the requests have cost the temporary shards, compared with the reference.
+//!
+//! The report compares the commands and the CPU time of all shards with the reference's, without the replay's own questions. weft has
+//! little to batch in a replay, so the multiple is that of sidecars. weft's own CPU time is not included. Memory is each server's
+//! `used_memory_dataset` at the end.
 
 use anyhow::{Context as _, Result};
 use serde::Serialize;

@@ -1,4 +1,7 @@
 //! The result of a replay. It displays as a page that begins with the verdict, and serializes as the same in JSON.
+//!
+//! `--json` prints `verdict`; the counts of `requests`, `messages` and `keys`; all `differences`; what is `unjudged`, by reason;
+//! `missing_scripts`; `measured`; and the `notes`. Each command of a transaction counts as a request.
 
 use std::collections::BTreeMap;
 use std::fmt::{Display, Formatter, Result};

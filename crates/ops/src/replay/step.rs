@@ -1,4 +1,12 @@
 //! What a replay knows about a recorded request before it sends it: its keys, and what can make two correct servers disagree about it.
+//!
+//! | Recorded | Replayed |
+//! |---|---|
+//! | a blocking command | It is held, and sent when the reference has something for it, or its timeout has passed in the log. So no client is woken. |
+//! | XADD with `*` | It gets the time of its line, so that later requests find the entry. If a script of the log calls XADD, all IDs are new. |
+//! | a scan | Its first call runs all of it on both sides. The other calls are not judged. |
+//! | a script or function without its text | The writes that MONITOR shows inside it run instead. It is not judged, and neither is its transaction. |
+//! | AUTH, WAIT, MIGRATE, CLIENT REPLY, CLIENT TRACKING, administrative commands | They are not sent. So ACLs and keyspace notifications are not tested. |
 
 use std::time::Duration;
 

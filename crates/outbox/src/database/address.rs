@@ -1,6 +1,11 @@
 //! Where the database is, by libpq's options, variables and default files.
 //!
 //! Each option is obeyed, or refused by its name. None is ignored that could ask for more security.
+//!
+//! These are refused: `service`, `channel_binding=require`, GSSAPI, `require_auth`, `requirepeer`, `sslcrl`, `sslpassword` and narrower
+//! ranges of TLS versions. Of several hosts it takes the first primary that lets it in within `connect_timeout`, 5 s by default. A password
+//! file overrides the password in an address, which overrides the variable. Password files and certificates are read again for each
+//! connection.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

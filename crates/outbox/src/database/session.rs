@@ -6,6 +6,17 @@
 //! - The defaults of the role and the database do not count. At SERIALIZABLE, even the relay's reads would fail the application's commits.
 //! - The server never waits for the relay inside a transaction, so a stalled relay holds no lock.
 //! - The server gives up before the relay does. A backend that waits for a lock would not notice that its client has left.
+//!
+//! | Setting | The relay |
+//! |---|---|
+//! | `default_transaction_isolation` | uses READ COMMITTED, so it never makes the application fail to serialize |
+//! | `synchronous_commit` | raises `off` and `local` to `on` |
+//! | `statement_timeout` | keeps to it by smaller batches. A single row, and a statement that cannot shrink, get 20 s |
+//! | `lock_timeout` | waits for 5 s, reports the wait, and tries again |
+//! | `transaction_timeout`, `default_transaction_read_only` | turns them off |
+//! | row-level security | needs a policy with `USING (true)` for its role, or `BYPASSRLS`. Otherwise it reports that rows may be hidden |
+//!
+//! A transaction of the application that stays open for long keeps deleted rows from being vacuumed, which slows the relay's queries.
 
 use std::future::poll_fn;
 use std::str::FromStr;

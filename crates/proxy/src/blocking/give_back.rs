@@ -4,6 +4,9 @@
 //! workers give up and reconnect. So weft pushes such elements back where they came from, and the key keeps its expiry.
 //!
 //! Nothing else needs this: BLMOVE leaves its element in the destination, and XREADGROUP leaves its entries pending.
+//!
+//! A client that closes within 0.15 s of its request is still answered. weft logs an element that its shard has not taken back within
+//! `transactions.patience_ms`.
 
 use std::time::Duration;
 

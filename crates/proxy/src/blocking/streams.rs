@@ -2,6 +2,9 @@
 //!
 //! XREAD takes nothing away, so its clients read independently. A consumer in XREADGROUP leaves new entries to the consumers of its group
 //! that blocked before it.
+//!
+//! If a stream's shard is away when XREAD begins, `$` has no position. The client gets `UNAVAILABLE` when that stream turns out to have
+//! entries. XREAD still reads from a shard that refuses only writes. XREADGROUP with CLAIM keeps no order among clients.
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::pin::pin;

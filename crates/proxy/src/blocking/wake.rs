@@ -2,6 +2,8 @@
 //!
 //! Every write outside the direct route runs inside [`Blocking::writing`]. A write stays on the direct route only if [`Blocking::lets_pass`]
 //! finds that it has to wait for no client.
+//!
+//! A write is answered after the clients that it wakes, but waits for them for a second at most.
 
 use bytes::Bytes;
 use tokio::sync::oneshot;

@@ -5,6 +5,8 @@
 //! Otherwise its locks would stop the other proxies.
 //!
 //! Hot path: while nothing is paused, a command pays for one relaxed read of a flag.
+//!
+//! CLIENT PAUSE WRITE lets reads through, and scripts with the flag `no-writes`. It does not stop keys from expiring.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 

@@ -7,6 +7,9 @@
 //! Every command is timed. But in an overload all of them are slow, so each worker logs only so many fast ones a second, such as GET and
 //! SET (`window/timing.rs`). If `slowlog-log-slower-than` is below its default, there is no such limit.
 //! Commands that wait on purpose, such as BLPOP and WAIT, are not logged.
+//!
+//! Each worker logs one in 32 of these fast commands, and beyond that 16 a second, or 1,024 if they took over 100 ms. If weft may not call
+//! CONFIG on the shards, Redis's defaults apply.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};

@@ -14,6 +14,10 @@
 //!
 //! If neither gives the default user a password, it takes that of the shards, unless anonymous clients are allowed: see
 //! `server/anonymous.rs`. The name of weft's user at the shards then stands for the default user, so a URL for the shards fits weft too.
+//!
+//! ACL LIST, GETUSER and SAVE leave the configured password out. Without one, weft listens beyond loopback only if the file turns `default`
+//! off or gives it a password, and no later rule can undo that. A reload disconnects only the clients of users that are gone, and
+//! subscribers of channels that are no longer allowed.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;

@@ -3,11 +3,18 @@
 //! When a client first sends such a command, weft asks the shards about it ([`command::learn`]). They may be of different versions, so the
 //! first one that knows it counts. An ACL command that may be about such commands makes weft learn all of them.
 //!
-//! - A command that names keys goes to the shard that has them, and respects locks like any other. All its keys must be on one shard,
-//!   because weft cannot know what the command does to copies of them.
+//! - A command that names keys goes to the shard that has them, and respects locks like any other. With keys of several shards it runs on
+//!   copies, unless it blocks or changes the rules of time series.
 //! - A command that names no keys is about the shard that runs it. With several shards it runs only if it is read-only. The client gets the
 //!   answer only if all shards give the same one, because a part would pass for the whole.
 //! - A command on a search index goes to one node of a cluster, if that node is known to ask the others.
+//!
+//! JSON.MGET and TS.MADD are split among the shards, which is atomic too. A command that blocks its connection, by its flag or as a known
+//! search, gets a connection of its own. With `isolation: strict`, such a write runs inside MULTI instead, and does not block.
+//!
+//! Scripts can call such commands with keys anywhere. The exception is a command whose keys depend on its options. For that the script must
+//! name the command and its key literally: `redis.call('JSON.GET', KEYS[1])`. A user with limited permissions cannot call it
+//! from a script in front of several shards.
 
 use std::cell::Cell;
 use std::rc::Rc;

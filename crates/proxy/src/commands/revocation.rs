@@ -4,6 +4,8 @@
 //! another weft serves the same shards: the operator changes the files, and reloads every weft.
 //!
 //! The shards' CLIENT LIST shows the others, because each keeps a named connection to every primary.
+//!
+//! A revocation is also refused if no shard answers CLIENT LIST. A running backup or reshard may count as a weft.
 
 use std::rc::Rc;
 use std::sync::Arc;

@@ -7,6 +7,8 @@
 //!
 //! Only commands from the same host wait, because other hosts cannot know yet that a SUBSCRIBE was sent. They wait for a second at most, and
 //! not at all for a shard that does not answer. PUBLISH waits for subscribers of any host; see `hub::subscriber_counts`.
+//!
+//! Only a SUBSCRIBE of up to 4,096 channels makes commands wait.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -2,6 +2,11 @@
 //!
 //! The copies differ if a shard misses a change, or restarts from an older file. So a library counts as loaded only if all shards have the
 //! same code for it. An application that checks FUNCTION LIST then loads it again, as it would after a single server had lost it.
+//!
+//! While the copies differ, FCALL runs the version of its first key's shard, and:
+//!
+//! - FUNCTION LIST leaves that library out. It skips a shard that is down, but fails if a change through this weft has missed one.
+//! - FUNCTION LOAD without REPLACE gives the library to the shards that lack it. It answers `already exists` only if all copies then agree.
 
 use std::collections::{HashMap, HashSet};
 use std::pin::pin;

@@ -12,6 +12,9 @@
 //!
 //! No call waits for the store while its shard is known to be down. New texts stay pending, and a background task writes them later. An
 //! EVALSHA outside MULTI whose text only the store has gets NOSCRIPT, to which clients respond by sending the text.
+//!
+//! After a SCRIPT FLUSH through another proxy, EVALSHA may still find a script that came by EVAL. In front of a single server, a restricted
+//! user's EVALSHA gets NOSCRIPT until this proxy has seen the text.
 
 use std::collections::BTreeMap;
 use std::pin::pin;

@@ -1,4 +1,7 @@
 //! What the calls of each script have cost, for `WEFT SCRIPTS`, `/metrics` and the console, and which of its keys they have used.
+//!
+//! If there are more scripts than the list has room for, it ends with those of the others that have the slowest calls. The fields `keys`,
+//! `hash-tag` and `affinity` are empty unless the user may read all keys.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! Notices when certificates change, and when they expire.
+//!
+//! If changed files cannot be used, weft keeps the former ones. The log warns daily in a certificate's last 14 days, or the last quarter of
+//! a short lifetime. weft keeps serving with an expired certificate.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant, SystemTime};

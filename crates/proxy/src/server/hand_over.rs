@@ -13,6 +13,9 @@
 //! answered by the one that goes on.
 //!
 //! A descriptor is worth as much as the port, so only processes of the same user, and of root, get any.
+//!
+//! If no weft runs, the new one simply starts. `listen` and `admin` may change, unless a new address overlaps an old one, as `0.0.0.0:6380`
+//! overlaps `127.0.0.1:6380`.
 
 use std::fs::Permissions;
 use std::io::{self, ErrorKind, IoSlice, IoSliceMut};

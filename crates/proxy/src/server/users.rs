@@ -1,6 +1,8 @@
 //! Reads the file of users. If it names a command or a category that weft does not know, the shards are asked before that counts as an error.
 //!
 //! Any shard may be the one that knows the name. So the name is wrong only when all have answered; until then a weft that starts waits.
+//!
+//! A name with a dot, as modules have them, is not checked.
 
 use std::path::Path;
 use std::sync::Arc;

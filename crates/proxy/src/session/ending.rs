@@ -17,6 +17,9 @@
 //! What is shed is counted and logged.
 //!
 //! A session also ends when its client [migrates](crate::session::placement). Its backlog then goes to the other worker.
+//!
+//! A mistake in a muted request, such as `WRONGTYPE`, and the `OOM` of a shard at its `maxmemory` pass in silence, as with Redis. They do
+//! not count as a failure to serve it.
 
 use std::future::poll_fn;
 use std::rc::Rc;

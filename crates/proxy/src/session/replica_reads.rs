@@ -2,6 +2,10 @@
 //!
 //! For each shard a client stays with one server. Whatever it does at the primary ends its stay with a replica. It goes to a replica only
 //! with nothing in flight, and only if that has everything from before. If there is none, it reads at the primary and tries again later.
+//!
+//! - The primary answers if no replica can, and for 0.1 s after the client has used the primary.
+//! - It also answers transactions, scripts, cursors, commands across shards, and clients with WATCH or CLIENT TRACKING.
+//! - With `nearest`, a connection checks every second whether another server answers a third sooner, and then moves there.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};

@@ -7,6 +7,12 @@
 //! FLUSHDB and FLUSHALL are queued only in transactions that neither name nor watch keys: together they would not be atomic.
 //!
 //! EXEC gets a route like any other request. That route [takes the queue](Transaction::take_queue), and runs it.
+//!
+//! WATCH inside MULTI gets an error and leaves the transaction intact, as in Redis. That also holds in front of Valkey, which would abort
+//! it.
+//!
+//! If a shard lacks or forbids a command, the client still gets QUEUED, and EXEC is refused with the shard's reason. In a transaction that
+//! runs on copies, another shard may run the command instead.
 
 use std::collections::BTreeMap;
 

@@ -12,6 +12,14 @@
 //! Many clients write a whole pipeline before they read anything. Such a client would wait for weft, and weft for it. So if the client
 //! reads nothing for a moment, weft takes its requests all the same, until the client's limit is reached. Then the client is disconnected
 //! if it still has more to send and reads nothing for [`STUCK_LOOKS`].
+//!
+//! | Of one client | Limit |
+//! |---|---|
+//! | requests in flight | 1 MiB and `limits.client_pending_commands_max`; then weft stops reading from the client |
+//! | replies that it has not read | 256 KiB; then weft stops reading from the client |
+//! | the same, if it keeps sending | `limits.client_output_bytes_max`; after 10 s above that, weft disconnects it. A single reply may be of any size |
+//! | commands after MULTI | `transactions.queue_bytes_max`, `transactions.queue_commands_max`; EXEC then fails |
+//! | one request | `limits.bulk_bytes_max` for an argument, `limits.client_query_bytes_max` for all of it; then it gets an error and is disconnected |
 
 use std::rc::Rc;
 

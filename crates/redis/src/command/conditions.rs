@@ -1,4 +1,8 @@
 //! The grammar of `EXEC [IFEQ key value | IFNE key value | NX key | XX key] …`, as Valkey 9.2 has it.
+//!
+//! EXEC is refused for a syntax error, and for a key that the user may not read. `watch_keys_max` limits the number of conditions, and
+//! their size counts towards `queue_bytes_max`. A flush cannot have conditions. An unmet condition breaks up its group commit, unless all
+//! members share it.
 
 use bytes::Bytes;
 

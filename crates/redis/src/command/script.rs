@@ -5,6 +5,16 @@
 //!
 //! `lexer` and `tree` parse the text, and `flow` finds what the words of each call may be. `keys` looks those calls up in the command
 //! table. The name of a key or of a command comes out as a template over KEYS and ARGV, which weft fills in for each call.
+//!
+//! The name of a command is filled in too, if it consists of constants and fixed elements, as in `redis.call(ARGV[3], KEYS[1], ARGV[1])`.
+//! That command then decides which words are keys. So this call is proven with LPUSH, and with RENAME only if `ARGV[1]` is of the group.
+//!
+//! A script with any of these is unproven:
+//!
+//! - a command whose name is computed otherwise, that has subcommands or keys among its options, or that concerns more than its keys;
+//! - SSCAN, HSCAN or ZSCAN, whose cursors the sandbox checks;
+//! - `_G`, `loadstring`, or `redis.call` in a table or as the argument of `pcall`;
+//! - more than 1 MiB, 65,536 nodes or 100 levels of nesting, or more than a million steps of analysis.
 
 mod flow;
 mod key_set;

@@ -1,4 +1,27 @@
 //! What the scheduler knows of a request when it chooses a round (pure).
+//!
+//! A script that may call TIME or INFO waits for the replies to earlier requests on its keys. It reads the clock of its own shard, so times
+//! from different shards have no order. Among scripts and transactions, some reads share no round trip with writes, because weft cannot
+//! limit their replies: read-only scripts, XREAD, SORT_RO and the commands of modules.
+//!
+//! Requests for different shards run one after another in these cases:
+//!
+//! - One is a function, a MULTI with a script, or a script that may use other keys than its KEYS and their
+//!   tags.
+//! - One is MSETNX, LMOVE or XREAD across shards, or runs on copies. Only scripts there that follow each other can
+//!   share their round trips.
+//! - One is a BITFIELD, or a single-shard MULTI that must wait for replicas.
+//! - Both have contended keys, or a read or script shares its key with a cross-shard write.
+//! - One follows a message, and the pipeline has cross-shard writes or a shard sends keyspace notifications for writes.
+//! - A shard is unhealthy, `isolation` is `relaxed`, or the pipelines of all clients take an eighth of weft's memory or 512 MiB.
+//!
+//! `pipeline_order: none` avoids these waits, except between functions. The following requests always run alone:
+//!
+//! - Scripts with neither declared nor computed keys, SORT with patterns, and the first call of a script at each weft.
+//! - An EXEC after WATCH, during MONITOR, or with a command without keys, such as DBSIZE or PUBLISH.
+//! - SSCAN, HSCAN and ZSCAN, and an EXEC with one of them.
+//! - A plain write for which a client of the same weft is blocked.
+//! - Scripts, transactions and cross-shard commands with more than 128 keys or 64 KiB.
 
 use smallvec::SmallVec;
 

@@ -6,6 +6,9 @@
 //! by that one.
 //!
 //! Scripts with few calls get the smaller part of the budget. So generated texts cannot keep a busy script in the runner.
+//!
+//! The budgets are an eighth and a quarter of `maxmemory`. A transaction that brings its texts leaves a second form of its sandbox in the
+//! cache.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -1,4 +1,24 @@
 //! Links the sandbox from the modules in `lua/`, and fills in their constants.
+//!
+//! A server runs the sandbox's text anew at each call. So weft works out beforehand what it can:
+//!
+//! - For each script, it describes the commands that the text names: where their keys are, and what they touch.
+//! - For each call, it finds the beginning of the first key that decides its group. One comparison then accepts a name.
+//!
+//! weft's own commands never run in a mode that a script has chosen. Each script has a Lua call of its own, so the first three rows end
+//! with it, also inside a MULTI. The RESTOREs and the clean-up of a run on copies are outside that call.
+//!
+//! | State | In the sandbox | In the guard of a chain |
+//! |---|---|---|
+//! | replication mode | applies to one of the script's commands at a time; each step of an undo has the mode of its write, and a key that was written in two modes is then replicated whole; has no effect on copies | reset before the baton is written |
+//! | RESP version | own reads switch to RESP2 and back, or accept both forms | uses no reply that differs |
+//! | selected database | only a single server allows another one; notes go to the first | the baton's is selected again |
+//! | KEYS, ARGV | read before the script starts | the same |
+//! | globals, libraries, their metatables | the server protects them; the tables that replace them hide their metatables | the same protection |
+//! | replies, errors and their metatables | the undo log keeps no table that the script gets | reads the script's reply by `rawget` and `next` |
+//! | random seed | a script that sets one gets the server's numbers; weft's own seed also rests on a random token | unused |
+//! | garbage collector | stays as set, like on any server; a run with a budget may end sooner, and the next has more data | unused |
+//! | settings of `cjson` | stay on the shard that ran the script, also after an undo; weft uses only `cmsgpack`, which has none | the same |
 
 use std::sync::OnceLock;
 

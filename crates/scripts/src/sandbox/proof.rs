@@ -1,4 +1,6 @@
 //! Whether one call of a script provably keeps to its keys and their groups, so that the sandbox could refuse it nothing.
+//!
+//! `tests/txn/affinity/proofs.rs` generates scripts, and runs the proven calls in the sandbox, which must refuse them nothing.
 
 use foldhash::HashSet;
 use weft_redis::command::script::{Analysis, KeyName, Unproven};

@@ -7,6 +7,17 @@
 //! begin again at nothing.
 //!
 //! Of a large value, [`Need::Value`] fetches only a [partial copy](crate::partial_copy).
+//!
+//! | The commands on the key | weft fetches |
+//! |---|---|
+//! | none | nothing; it only locks a declared key |
+//! | DEL, UNLINK, EXISTS, and those that read or set the expiry | the expiry; the copy is an empty string |
+//! | any other | the value, or a part of a large one |
+//!
+//! A declared key begins at what earlier calls through this weft have needed at its position in KEYS. At a new position the analysis
+//! decides. If that cannot tell, as for a function, a call with up to 16 keys gets their values, and a larger one begins with nothing.
+//!
+//! A new expiry commits as PEXPIREAT or PERSIST. weft fetches the value if that prolongs a life which would end within 15 s.
 
 use std::collections::{HashMap, HashSet};
 

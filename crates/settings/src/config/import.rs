@@ -1,4 +1,8 @@
 //! `weft check --import`: the `proxy.yaml` with which weft takes the place of a twemproxy pool.
+//!
+//! With `one_at_a_time`, `hsieh` and the `fnv` hashes, twemproxy places keys with bytes above 127 differently on x86 and on ARM, so a weft
+//! on ARM does not start without `hash_char`. A shared pool lists the servers of the other pools with `weight: 0`, so that its weft can
+//! finish the transactions that theirs have left.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv6Addr;

@@ -1,6 +1,9 @@
 //! Servers with a login and TLS of their own, such as the target of a migration.
 //!
 //! Each weft finds them by their addresses in its own file. So the layout at the shards needs no secret.
+//!
+//! An address is compared as the file, the cluster or the sentinels give it, without resolving it. A reload can add an entry for servers
+//! that weft does not use yet, and change an entry that keeps its first address.
 
 use std::fmt::{self, Display, Formatter};
 use std::sync::{Arc, PoisonError, RwLock};

@@ -8,6 +8,9 @@
 //!
 //! Redis since 7.2 does not answer a wrong password at all while it has other output for the connection. Counting replies would then give
 //! each client that of another. So in a pipeline an unknown command follows AUTH, and only the reply to that one is counted.
+//!
+//! If a shard refuses the new password, weft logs that and keeps trying; open connections continue, but new ones fail. A server without
+//! RESP3 still cuts the connection for subscriptions when a token expires. A new password for sentinels applies only to new connections.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,6 +1,9 @@
 //! The `WEFT_` variables: which setting each stands for, and warnings about those that have no effect.
 //!
 //! A warning never repeats a value, which may be a password.
+//!
+//! The variables that Kubernetes sets for a Service get no warning, and none do if the file is a pipe. Without a file, an unknown key in a
+//! known section, such as `WEFT_LOG_LEVL`, is an error.
 
 use std::path::Path;
 

@@ -10,6 +10,8 @@
 //! When no node of the known cluster answers, the next rounds ask all of its nodes, and give each its full time. If that lasts, the cluster
 //! at the seeds replaces the known one, as after a restart of weft. That finds a cluster that was built anew. If the known one was only
 //! down, weft goes back to it when it answers at a seed again.
+//!
+//! If the seeds lead to several clusters at the start, weft takes the one to which most of them lead.
 
 pub(super) mod census;
 pub(super) mod discovery;

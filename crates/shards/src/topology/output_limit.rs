@@ -1,4 +1,7 @@
 //! Whether a server closes a connection for the size of its unread replies. `upstream/overflow.rs` says what weft does about that.
+//!
+//! If the server still closes a connection, weft repeats its reads, and its writes get `UNKNOWN`. A read whose own reply passes the limit
+//! gets `UNAVAILABLE`.
 
 /// What a server's settings allow one connection. Of several, the greatest allows the least.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -2,6 +2,17 @@
 //!
 //! Some only save work. Without OBJECT, an EXEC after WATCH must assume hash fields that expire. Without those that touch a part of a
 //! value, such as SETRANGE or XPENDING, weft copies or saves it whole. ECHO is needed where a server that cannot save refuses PING.
+//!
+//! Many are needed because weft may have to undo a script's writes. The lack of these has less obvious effects:
+//!
+//! | Without | Effect |
+//! |---|---|
+//! | `+multi` | Requests that need it are refused. Those under way when you revoke it may run command by command, and get `UNKNOWN`. |
+//! | `+pttl` | EXEC after WATCH is refused, and so is XREADGROUP across shards. |
+//! | `+wait` | If the shard has replicas, its cross-shard transactions are refused, unless `transactions.wait_replicas` is 0. |
+//! | `+publish`, `+subscribe` | In a cluster, transactions wait for up to eight seconds when a replica goes silent. |
+//! | `+blmpop`, `+bzmpop`, `+lmove`, `+rpoplpush` | On a full Redis 7.0, a blocking pop in a transaction gets `OOM`, or keeps its locks until there is memory. |
+//! | the channels `__weft:n1:*` | PUBSUB NUMSUB counts each worker's subscribers as one. In a cluster, a client's message on a channel of keyspace notifications arrives once per primary. |
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

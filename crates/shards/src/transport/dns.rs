@@ -11,6 +11,14 @@
 //!
 //! A name has one lookup at a time, on a thread of its own. So the answer is kept although its caller has timed out, and no runtime waits
 //! for `getaddrinfo` when it ends.
+//!
+//! | The name | Is looked up |
+//! |---|---|
+//! | of a server that fails | at once |
+//! | of a static shard that has a new or restarted server | before weft uses that server; it waits up to 2 s for the answer |
+//! | of a static shard that clients have used in the last ten seconds | every second |
+//! | of an idle static shard | every `upstream.dns_refresh_ms`; with 0, every second |
+//! | of a cluster's node, a replica or a sentinel | for a new connection, if the answer is older than `upstream.dns_refresh_ms` |
 
 use std::collections::BTreeMap;
 use std::io;

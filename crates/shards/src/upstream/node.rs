@@ -1,4 +1,15 @@
 //! One server: its shared connections, its batchers and listeners, and its pool of leased connections.
+//!
+//! | For | Connections to a shard |
+//! |---|---|
+//! | scripts and functions of one shard or slot | one for each database and protocol version |
+//! | reads that overtake large replies | likewise |
+//! | cross-shard reads, other scripts, and some commits | up to `upstream.leased_connections_max`; further requests queue |
+//! | commands that block their connection, such as VSIM | as many again |
+//! | a client that watches keys there | one of its own |
+//! | a client that waits in BLPOP | none |
+//!
+//! After `upstream.idle_timeout_ms` without use, all but two are closed. A request of more than 1 MiB gets its own connection.
 
 pub(super) mod call;
 mod health;

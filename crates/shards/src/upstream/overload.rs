@@ -11,6 +11,8 @@
 //!
 //! A client that has closed before the first look never waited for a reply, so it is no evidence. To its caller, a request that is shed
 //! is like one that has timed out: it has not begun.
+//!
+//! Closing does not count as giving up after CLIENT REPLY OFF.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;

@@ -8,6 +8,9 @@
 //! Commands that normally run natively use the script, too. `protocol/native_reply.rs` restores what Lua changes in their replies.
 //!
 //! A script cannot call a client's script. That one runs in its guard without MULTI (`chain.rs`), and the server decides about it.
+//!
+//! A command whose reply Lua would change beyond repair gets `OOM`: BITFIELD_RO of more than 53 bits, and in RESP3 module commands. Any
+//! other reply with an integer beyond 2^53 is replaced by an error, which says that the command has run.
 
 use bytes::Bytes;
 use weft_redis::resp::Proto;

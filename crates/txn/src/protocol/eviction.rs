@@ -2,6 +2,10 @@
 //!
 //! The coordinator applies an evicted part again, and may do so twice. Another client may write in between. That harms no command whose
 //! effect does not depend on the old value.
+//!
+//! `allkeys-random` evicts weft's keys most often. `allkeys-lru` and `allkeys-lfu` rarely pick them, unless a server replaces most of its
+//! keys within seconds. A pipeline whose hold is evicted gets `LOCKWAIT` for some requests. With `allkeys-lfu`, weft needs DUMP and
+//! RESTORE, and a key that a cross-shard command writes back whole counts as new.
 
 use weft_redis::command::is_harmless_write;
 use weft_routing::route::Routed;

@@ -7,6 +7,13 @@
 //! vote.
 //!
 //! The state is that of the node's circuit breaker ([`Node::health`]), and whether its replicas can confirm a vote.
+//!
+//! Once a reply is 0.1 to 0.2 s late, the shard is *suspect*, and transactions lock there first. A longer `transactions.lease_ms` allows
+//! more time until it counts as silent. While a shard is unhealthy:
+//!
+//! - COMMAND, TIME, CONFIG GET and scripts without keys go to another shard. INFO answers without the sums over all shards.
+//! - SCRIPT LOAD and EVAL work. While the first shard, or that of slot 0, is down, EVALSHA of a script that this weft has never seen gets
+//!   `NOSCRIPT`. Inside MULTI it waits instead.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -16,6 +16,15 @@
 //! A revival is a staged command like any other, so a resolver of any version runs it, however late. PERSIST at prepare would instead
 //! break other clients' watches, and need an abort that undoes it. For the key of a condition, prepare stages the revival itself
 //! (`protocol/lua/lib/expiry.lua`).
+//!
+//! | The key | Is copied if it expires within |
+//! |---|---|
+//! | up to 64 KiB | `lock_wait_timeout_ms` and `patience_ms` together, 15 s |
+//! | larger | `lease_ms`, 2 s |
+//! | above `compute_bytes_max`, or DUMP or RESTORE is forbidden | never; in its last 50 ms, EXEC answers nil |
+//!
+//! Subscribers see a revival as `expired` and `restore`. EXEC answers nil if the copy exceeds `proto-max-bulk-len`, or if it only reads
+//! from a cache and the key expires meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -3,6 +3,10 @@
 //! A client may keep these for ever and do nothing, so they cannot be a [`Claim`](super::Claim). Other clients would wait for them without
 //! end, or have their holder disconnected. Instead, they shrink the room of the client that goes beyond the budget, and what does not fit
 //! there is refused.
+//!
+//! Each subscription, and each key that a client watches, tracks or waits for, usually keeps less than 1 KiB. A cross-shard script or
+//! computation keeps 14 to 25 KiB while it waits. All together may take three eighths of the memory. A command that would keep more gets
+//! `OOM`, and CLIENT TRACKING invalidates some keys instead.
 
 use std::cell::Cell;
 use std::sync::Arc;

@@ -2,6 +2,8 @@
 //!
 //! A message for many clients is in memory once, and counts once ([`SharedBytes`]). Each client that has yet to read it *pins* it. What a
 //! client pins is no part of its claim, but counts like one when weft chooses whom to disconnect.
+//!
+//! Unread messages may fill three eighths of the memory of the process. Then weft disconnects the subscribers that are furthest behind.
 
 use std::sync::Arc;
 use std::task::Waker;

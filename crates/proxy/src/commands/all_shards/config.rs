@@ -19,6 +19,9 @@
 //!
 //! Two clients that set the same parameter at the same moment may leave different values on different shards. Replicas keep theirs, as
 //! behind any primary. An eviction policy that may evict keys without a TTL is refused, because it could evict the records of transactions.
+//!
+//! A reload replaces what CONFIG SET has set only if the value in `proxy.yaml` has
+//! changed.
 
 mod merge;
 mod parameter;

@@ -17,6 +17,9 @@
 //! transaction which brings it back ([`Keyspace::list`](weft_txn::Keyspace::list)).
 //!
 //! **RANDOMKEY** picks a shard by its size, then a key there. It repeats that while the key is one of weft's own.
+//!
+//! While a shard has no primary, all of these commands fail, and INFO has an empty section. While a cluster's slot moves key by key, DBSIZE
+//! is refused above 200,000 keys, and INFO only estimates. In a reshard, the copies count above 20,000 keys on a shard.
 
 use bytes::Bytes;
 use futures::future::try_join_all;

@@ -1,4 +1,6 @@
 //! CLUSTER at a `cluster:` endpoint: weft is one node that has all slots, so a client is never redirected.
+//!
+//! `redis-benchmark --cluster` of Redis 7.0 and 8.8 refuses any cluster of one node. `valkey-benchmark --cluster` works.
 
 use weft_redis::resp::{ReplyWriter, error_reply};
 use weft_redis::slot::{SLOT_COUNT, Slot};

@@ -5,6 +5,15 @@
 //! people. weft's own fields have a section of their own.
 //!
 //! A field on which clients base the safety of their data has the value of the least safe shard.
+//!
+//! | Field | Value |
+//! |---|---|
+//! | `connected_slaves` | the lowest count, which WAIT can reach at every shard. For a shard that does not answer, the last known count applies |
+//! | `aof_enabled`, `rdb_last_save_time`, `redis_version` | the lowest |
+//! | `rdb_last_bgsave_status`, `aof_last_write_status` | `ok` only if it is at all shards |
+//! | `maxmemory_policy` | an `allkeys` policy if any shard has one, or else a `volatile` one |
+//!
+//! There are no `slave0` lines, and ROLE lists no replicas, so clients that discover replicas connect only to weft.
 
 mod keyspace;
 mod memory;

@@ -2,6 +2,18 @@
 //!
 //! Round trips are those that the client waits for when nothing is locked, values are small, and no replica has to confirm.
 //! `tests/txn/explain.rs` compares them with counted ones.
+//!
+//! | `way` | The command | Usual round trips |
+//! |---|---|---|
+//! | `one-shard` | runs on one static shard, or in one slot | 1 |
+//! | `split` | runs in independent parts, as with `multi_key: split` | 1 |
+//! | `snapshot` | reads several shards at one moment, like MGET | 2 |
+//! | `two-phase` | is a transaction, like MSET | 2 |
+//! | `lock-first` | locks and reads its keys before it commits, like LMOVE | 5 to 7 |
+//! | `copies` | runs on one shard with copies of the keys, like RENAME or a script | 5, or 3 if it cannot write |
+//! | `blocking`, `all-shards`, `proxy` | waits, goes to every shard, or is handled by weft | nil: they vary |
+//!
+//! A script is judged by its declared and computed keys, and by whether its last call needed others.
 
 use std::collections::BTreeSet;
 

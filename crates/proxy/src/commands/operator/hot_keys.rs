@@ -1,4 +1,24 @@
 //! The reply to WEFT HOTKEYS, which the console shows too.
+//!
+//! A hot key's name appears only if the user may read it in every database. Groups, and keys of 256 bytes or more, require permission to
+//! read all keys.
+//!
+//! | Field | Meaning |
+//! |---|---|
+//! | `requests` | The commands with keys. Those in a MULTI count one by one. |
+//! | `restricted` | 1 if the user may not see all names. |
+//! | `keys` | The busiest keys, each with its `requests` and its `share` of all, from 0 to 1. |
+//! | `groups` | The same for hash tags and the groups of affinity rules. |
+//! | `lock-waits` | The keys for which requests have waited longest, each with the total in `wait-us`. |
+//!
+//! weft samples one command in 32, so a key needs about 100 requests to appear. It counts the first 16 keys of a command and the first 256
+//! bytes of a name, in all databases together; an entry with that many has `cut`. It does not see the undeclared keys of a script.
+//!
+//! Waits are not sampled, and count when they end. A shard does not say which key it found locked, so such a wait counts for all of the
+//! request's keys in that static shard or slot.
+//!
+//! Three or more names that differ only in numbers and were busy one after the other, such as a counter for each second, become one entry
+//! like `hits:*`. Its `pattern` is 1, and its `shard` is that of the latest name. A name that is hot by itself has its own entry.
 
 use std::sync::Arc;
 

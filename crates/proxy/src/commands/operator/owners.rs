@@ -9,6 +9,17 @@
 //! | the client, and the names of its commands and scripts | run CLIENT LIST |
 //! | a key | read that key in every database |
 //! | the first line of a script | run SLOWLOG GET, which shows as much of a script |
+//!
+//! `clients` has one entry for each client whose request the transaction runs, so several for a group:
+//!
+//! | Field | Meaning |
+//! |---|---|
+//! | `id`, `addr`, `name`, `user` | the client, as in CLIENT LIST at its weft |
+//! | `running`, `time-ms` | whether it still waits for its reply, and for how long it has waited |
+//! | `commands`, `shards` | its first eight unanswered commands, each with up to four `keys`, and its `script` and `first-line`; their shards |
+//!
+//! A weft tells this about transactions that take over 0.3 s, so LOCKS and SHOW wait until one is half a second old. It remembers the last
+//! 16 for five minutes. `clients` is empty if that weft has stopped or is 0.7.0, or if the shards refuse CLIENT LIST or CLIENT SETNAME.
 
 use std::cmp::Reverse;
 

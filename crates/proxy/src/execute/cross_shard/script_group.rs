@@ -2,6 +2,9 @@
 //!
 //! [`weft_txn::hold::HoldGroups`] forms the groups, and [`CrossShardCommand::group_obstacle`] says which calls may join. This module runs a
 //! group as one computation, and gives each client its own replies and messages.
+//!
+//! A pipeline may have a call at one participant between such calls of the same script. That one runs on copies too, if common keys connect
+//! the calls and the shards send no keyspace notifications.
 
 use std::rc::Rc;
 use std::time::Instant;

@@ -7,6 +7,8 @@
 //! only if all exist. Otherwise it sends the command for the first such stream alone, and the server's error is the reply.
 //!
 //! No lock stops an expiry between that check and commit. So a stream that expires soon gets a revival, like a watched key.
+//!
+//! A split XREADGROUP that fails in part after it has delivered entries returns them, without the streams whose parts did not run.
 
 use std::collections::{BTreeMap, HashMap};
 use std::pin::pin;

@@ -8,6 +8,10 @@
 //! runs on copies unless each call is certain to keep to its keys and their groups. Earlier calls of a script prove nothing about this one.
 //! Plain commands that share no key with a script commit as they are, together with the result.
 //! Only a script that is the whole transaction can start again, as it does outside MULTI.
+//!
+//! Across shards, the scripts also run on copies if one publishes. The keys of a script's own groups do not count towards a lower
+//! `transactions.undeclared_keys_max`. At a shard that evicts, copies of 256 KiB or more need three times their size in free memory, and a
+//! value counts as 8 KiB until weft has read it.
 
 use std::collections::BTreeSet;
 use std::time::Instant;

@@ -7,6 +7,8 @@
 //! 2. The shards stop counting it.
 //! 3. It waits for a fence on each connection. The end of a subscription at the shard would not do: there is none while other clients of
 //!    the worker have the same pattern, or when a new client takes the place.
+//!
+//! This does not hold if slot 0 has moved since the client subscribed.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;

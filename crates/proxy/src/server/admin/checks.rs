@@ -9,6 +9,9 @@
 //! | whether the command of a stored job runs, and how far it is | every 5 s | every 30 s | every 30 s | hourly |
 //!
 //! A gap in a problem resets its alert. So the findings at a shard stay while that shard does not answer the check.
+//!
+//! `unreachable`, `unhealthy` and `unprotected` end half a lease and 3 s after their cause, for the same reason. Unless the console is
+//! open, jobs are checked only every 5 minutes if a shard has over 500 connections.
 
 use std::time::{Duration, Instant};
 

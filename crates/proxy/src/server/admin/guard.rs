@@ -10,6 +10,9 @@
 //! | another site's name leads to this address (DNS rebinding) | `Host` has to be an IP address, `localhost` or this machine's name |
 //! | the browser adds a password by itself | the page sends it, and no answer asks the browser for one |
 //! | there is no password | only this machine may look, and nothing can be changed |
+//!
+//! Resolving a transaction requires a user with a password and permission for WEFT TXN. The browser keeps a login in the tab's session
+//! storage.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

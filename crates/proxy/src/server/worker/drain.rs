@@ -5,6 +5,8 @@
 //! 3. The worker waits for that as long as requests end. If none does for longer than the time-outs of a request allow, the worker aborts
 //!    its sessions, and the process fails. From the first request that a shard or a lock fails, further ends gain no time: a pipeline
 //!    would run into one time-out after the other for hours.
+//!
+//! The limit of step 3 is the sum of `transactions.lock_wait_timeout_ms`, `transactions.patience_ms` and `upstream.reply_timeout_ms`.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};

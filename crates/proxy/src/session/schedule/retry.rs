@@ -2,6 +2,18 @@
 //!
 //! Such a unit waits for no lock, because its keys may never be free at the same moment. The commands that it leaves unanswered keep their
 //! entries in the window, from which the next step makes new jobs. So they are always planned for the present place of their keys.
+//!
+//! For example, a client sends `GET a`, `GET b`, `GET c` and a script. The three keys are at one participant, and `a` is locked.
+//!
+//! 1. The GETs go directly. Under the default `pipeline_order` the script has to follow them, so it becomes a job.
+//! 2. The lock check of `a` fails, and the window marks its entry `Retry`. It marks `b` and `c` too, because they ran too early. The
+//!    session starts no further request.
+//! 3. When no direct request is in flight, `Schedule::poll` (`crates/proxy/src/session/schedule/rounds.rs`) asks `RetrySteps` what comes
+//!    next. The first step is `Retry::Exclusive`: the session gets `Event::Retry`, and awaits `GET a` in `Exclusive::retry`. There
+//!    `single::command` waits for the lock.
+//! 4. The next step is `Retry::Together`: `b` and `c` go as one unit of temporary jobs. If that meets a lock, step 3 repeats for `b`.
+//! 5. With no retry left, `RoundPolicy` chooses the next **round** of units, which has the script. A job that fails with nothing applied
+//!    has the same two ways to go again: in a smaller unit, or exclusively.
 
 use std::rc::Rc;
 

@@ -8,6 +8,9 @@
 //! 3. weft waits for the reports up to here, drops them, and takes the last fingerprint. Later reports count again.
 //!
 //! The client is told of a key unless its first two fingerprints are equal, and its last two are. So it is whenever anything fails.
+//!
+//! This covers scripts, EXPIRE and its relatives, and transactions that also read and have no watch or condition, within one participant.
+//! Their values may have up to 16 KiB. Such writes of tracked keys run alone, in up to seven round trips.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;

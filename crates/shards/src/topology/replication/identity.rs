@@ -3,6 +3,10 @@
 //! The replica chooses that address, and a NAT may give it another meaning. So weft believes only a server that has the primary's history.
 //! It asks without a password, unless the shard's voters name the address too. Where replicas are to be read, a server that wants a
 //! password as Redis does then gets it, because nothing else could name the replicas of a plain address.
+//!
+//! A replica with `replica-priority 0` or `cluster-replica-no-failover` cannot be promoted, so no transaction waits for it.
+//! A tool that reads the replication stream never counts as a replica. weft recognizes it because it announces no port, or because its port
+//! refuses connections and the voters do not know it.
 
 use std::time::{Duration, Instant};
 

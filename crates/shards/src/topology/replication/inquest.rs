@@ -2,6 +2,12 @@
 //!
 //! Each voter is asked again and again on a connection of its own, so that a silent one delays no other. A voter that forbids weft's
 //! questions vouches for nothing. Without voters, only the ports of the replicas are tried.
+//!
+//! Asking takes about a second with Sentinel, and a tenth in a cluster. If a node refuses SUBSCRIBE, as Redis 8.8 does while its memory is
+//! full, weft waits up to eight seconds for the nodes' own pings instead. Sentinels that forbid SENTINEL MASTER are no voters.
+//!
+//! Without voters, a replica's port must have answered weft before. Otherwise the refusal lasts until the replica catches up, a new one
+//! replaces it, or it has been disconnected for five minutes beside one that is in sync. A single server refuses nothing.
 
 mod peers;
 mod sentinels;

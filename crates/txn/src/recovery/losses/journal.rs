@@ -8,6 +8,8 @@
 //! | a shard has another replication ID, or lacks the note of its loss | is [checked](super::repair), and begins its five seconds again |
 //! | a replica that could be promoted lacks the commit | stays |
 //! | otherwise | is [forgotten](super::forget) if nothing has happened to it, and leaves a [trail](super::unvouched) |
+//!
+//! A transaction stays for five minutes after a replica was last seen. No transaction stays for longer than `sweep.committed_age_ms`.
 
 mod parts;
 

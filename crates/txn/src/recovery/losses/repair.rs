@@ -2,6 +2,14 @@
 //!
 //! Others may have written the keys meanwhile. So a part is applied again only if its [tallies](super::tally) are still as the transaction
 //! found them, and those of the other parts as it left them. Only the coordinator knows them. The other losses are [torn](super::torn).
+//!
+//! | The lost part | What weft does |
+//! |---|---|
+//! | is found during the commit | applies it again, unless it rests on values that were read and would replace a key. Then the client gets `TXNTORN` |
+//! | is found later, and its transaction only used INCR, DECR, INCRBY, DECRBY, HINCRBY, LPUSH or RPUSH, without WATCH | applies it again, if none of those counters or lengths has changed since |
+//! | is any other, or its weft has died | reports it, because applying it now could undo a later write |
+//!
+//! A repair happens only within ten minutes, and neither under `allkeys-*` nor after a reshard.
 
 use futures::future::join_all;
 use weft_metrics::Counter;

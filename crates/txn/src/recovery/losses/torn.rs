@@ -2,6 +2,9 @@
 //!
 //! The proxy that writes a transaction's first note counts it. A shard may refuse the note, or lose it again. So the
 //! [journal](super::journal) keeps the transaction until its notes are safe. Without a journal, the sweeper finds the loss by the other records.
+//!
+//! A note stays for seven days, or until a flush. Transactions that committed as a group are one entry. It may lack the keys of the lost
+//! part, mostly because its weft has died.
 
 use std::time::{Duration, Instant};
 

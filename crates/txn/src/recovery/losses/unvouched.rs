@@ -18,6 +18,9 @@
 //!
 //! A node of a cluster restarts as a primary even if its replica has replaced it meanwhile. It reports the cluster as down until it has
 //! heard from the other nodes. So a trail stays with its old history while the new primary says that, unless it is a promoted replica.
+//!
+//! A report can be a false alarm if a server that never had a replica restarts, if a static shard restarts with another `address`, or if
+//! this process misses a primary between two failovers. `weft_shard_replication_info` shows which history it has seen.
 
 use std::time::{Duration, Instant};
 

@@ -2,6 +2,13 @@
 //!
 //! There a script reaches only the slot of its declared keys. So each slot gets a call of its own, and the answers are put together. The
 //! calls are not one step, which matters for counts and flushes. Endpoints have only database 0.
+//!
+//! | Case | At an endpoint |
+//! |---|---|
+//! | a plain write | It is a script call of its own. The writes of one pipeline go one after the other. |
+//! | WATCH, MGET | They take a connection for each slot. Above 16 slots, a read takes locks instead. |
+//! | DBSIZE, INFO keyspace, RANDOMKEY, the start of a SCAN | They take up to 16,384 requests. A count may include some of weft's keys. |
+//! | FLUSHDB, FLUSHALL | A stalled transaction may be applied again in part. If the weft that flushes dies, transactions are refused for 32 s. |
 
 use std::collections::BTreeSet;
 

@@ -2,6 +2,9 @@
 //!
 //! A server that restarts or is promoted lacks what CONFIG SET has set. Applications set a parameter again if CONFIG GET shows that it is
 //! lost, so the other shards must not hide that. CONFIG SET reaches all primaries: if any has come since then, the newest one has.
+//!
+//! So the value is that of the primary that weft has last seen restart or take over, or else the rarest. For `notify-keyspace-events` it
+//! has the events that all of them send.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;

@@ -2,6 +2,9 @@
 //!
 //! A layout over a server that was filled by other rules would hide keys without a word. So a server gets its first layout only after a
 //! search of all its keys. A server that withholds SCAN is taken for what the file says.
+//!
+//! Of several wefts that start together, one scans and the others wait. While a shard does not answer, weft only samples the others. At any
+//! later time, the command `weft check --shards` scans all keys, and `weft doctor` samples 1,000 of each database.
 
 use std::time::Duration;
 
