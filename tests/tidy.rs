@@ -59,6 +59,8 @@ const PURE: &[&str] = &[
     "crates/routing/src/plan/",
     "crates/routing/src/route.rs",
     "crates/routing/src/route/",
+    "crates/scripts/src/plan.rs",
+    "crates/scripts/src/plan/",
     "crates/txn/src/watch/way.rs",
     "crates/txn/src/policy.rs",
     "crates/txn/src/state.rs",
@@ -77,8 +79,8 @@ const PURE: &[&str] = &[
 /// The layers inside a crate or a module, lowest first. Each may import only those before it. A file belongs to the longest path that
 /// leads to it. Between crates, the compiler enforces the layers.
 const LAYERS: &[(&str, &str)] = &[
-    ("crates/redis/src/", "slot glob invisible resp dump command acl"),
-    ("crates/settings/src/", "calendar encoding platform affinity node_addr ring ways threshold tls config"),
+    ("crates/redis/src/", "slot glob invisible client_list resp dump command acl"),
+    ("crates/settings/src/", "calendar units encoding platform affinity node_addr ring ways threshold tls config"),
     ("crates/routing/src/", "digest primary_term slot_map route plan order"),
     ("crates/shards/src/", "transport topology upstream sampler"),
     ("crates/outbox/src/", "cursor row schema database target batch locate admin operator relay"),
@@ -96,6 +98,15 @@ const LAYERS: &[(&str, &str)] = &[
         "crates/txn/src/",
         "protocol send state policy outcome failpoint shards one_phase watch::connection watch::protection watch::prepare step recovery wait \
          single chain coordinator group watch hold pop snapshot watch::exec keyspace engine",
+    ),
+    ("crates/scripts/src/", "sandbox script plan"),
+    ("crates/scripts/src/plan/", "call ungrouped proof computed on_copies tests"),
+    ("crates/scripts/src/sandbox/", "options form token source meter text link runner demand"),
+    (
+        "crates/copies/src/",
+        "room copy copy::image profile command computed round partial_copy::hint partial_copy::wanted sent notes sandboxed worked \
+         computations budget call effects partial_copy search as_sent heard copy::written replay copy::trial copy::compute_shard copy::fetch group \
+         sort steps runs compute",
     ),
     (
         PROXY,

@@ -14,7 +14,6 @@ pub(crate) mod cursors;
 mod exec;
 mod noloop;
 pub(crate) mod notes;
-mod older_proxies;
 mod run;
 pub(crate) mod script;
 
@@ -24,12 +23,12 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
+use weft_copies::Computations;
 use weft_metrics::WorkerMetrics;
 use weft_redis::acl::User;
 use weft_redis::resp::Proto;
 use weft_routing::plan::{Pending, Plan, Planner};
 use weft_routing::slot_map::SlotMap;
-use weft_scripts::Computations;
 use weft_scripts::sandbox::Caller;
 use weft_settings::config::{Config, Current, Isolation};
 use weft_shards::upstream::Upstreams;
@@ -37,9 +36,8 @@ use weft_txn::hold::HoldGroups;
 use weft_txn::{Engine, ExecError};
 
 use self::cross_shard::script_group::Calls;
-use self::cross_shard::transfer::TransferQueues;
+use self::cross_shard::transfer::TransferGroups;
 pub(crate) use self::exec::Exec;
-pub(crate) use self::older_proxies::OlderProxies;
 pub(crate) use self::run::Work;
 use crate::blocking::{Blocking, CrossShardRunner};
 use crate::clients::Users;
@@ -53,7 +51,6 @@ use crate::tracking::tracker::Tracker;
 /// Runs commands with keys for one client, and returns their replies.
 pub(crate) struct Executor {
     pub(crate) services: Rc<Services>,
-    pub(crate) client_id: u64,
     pub(crate) db: u32,
     /// How many databases the shards have.
     pub(crate) databases: u16,
@@ -80,13 +77,11 @@ pub(crate) struct Services {
     /// Runs commands on copies of their keys.
     pub(crate) computations: Computations,
     /// The moves between participants that wait for their sources.
-    pub(crate) transfers: TransferQueues,
+    pub(crate) transfers: TransferGroups,
     /// The scripts on copies that wait for their keys.
     pub(crate) script_groups: Rc<HoldGroups<Calls>>,
     /// The memory of the requests that wait for a computation.
     pub(crate) waiting_calls: Kept,
-    /// Decides which cursors the SCAN of a script gets.
-    pub(crate) older_proxies: OlderProxies,
     /// Reads from shards that have paused their writes.
     pub(crate) detours: Rc<Detours>,
     /// The texts of scripts and functions.

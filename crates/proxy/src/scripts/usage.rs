@@ -9,12 +9,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use foldhash::HashMap;
 use weft_advise::ScriptCalls;
+use weft_copies::{CrossShardCommand, Profile, Search};
 use weft_redis::command::script::Unproven;
 use weft_redis::resp::{ReplyWriter, Request};
 use weft_routing::slot_map::Mode;
-use weft_scripts::{CrossShardCommand, Profile, Search, Ungrouped};
+use weft_scripts::plan::{CallPlan, Ungrouped};
 
-use super::group_backoff::{CALLS_MAX, GroupBackoff};
+use super::group_backoff::GroupBackoff;
 use crate::clients::call::script_name as name;
 
 /// The usage of scripts by their digest, and of functions by their name.
@@ -58,52 +59,27 @@ impl Usages {
         });
     }
 
-    /// Notes that the call `request` has no proof.
-    pub(super) fn note_unproven(&self, request: &Request, reason: Unproven) {
-        self.update(&name(request), |usage| usage.unproven = Some(reason));
+    /// Notes why the call `request` has no proof, if its `plan` has none.
+    pub(crate) fn note_proof(&self, request: &Request, plan: &CallPlan) {
+        if let Err(reason) = plan.proof {
+            self.update(&name(request), |usage| usage.unproven = Some(reason));
+        }
     }
 
-    /// Notes the `obstacle` that keeps the call `request` of `client` out of groups. Returns it, or else one that earlier calls have shown.
-    pub(crate) fn note_obstacle(&self, request: &Request, client: u64, mut obstacle: Option<Ungrouped>) -> Option<Ungrouped> {
-        self.update(&name(request), |usage| {
-            obstacle = obstacle.or(usage.backoff.obstacle(client));
-            usage.backoff.note_call(client);
-            usage.ungrouped = obstacle.or(usage.ungrouped);
-        });
-        obstacle
+    /// Notes the `obstacle` that keeps the call `request` out of groups.
+    pub(crate) fn note_ungrouped(&self, request: &Request, obstacle: Ungrouped) {
+        self.update(&name(request), |usage| usage.ungrouped = Some(obstacle));
     }
 
-    /// Notes that the call `request` had to leave its group for this `reason`. The next calls of its `client` run alone.
-    pub(crate) fn note_unfit(&self, request: &Request, client: Option<u64>, reason: Ungrouped) {
-        self.update(&name(request), |usage| {
-            usage.backoff.note_unfit(client, reason);
-            usage.ungrouped = Some(reason);
-        });
-    }
-
-    /// Notes that a group with so many `calls` of the script of `request` had too many, for this `reason`.
-    pub(crate) fn note_excess(&self, request: &Request, calls: usize, reason: Ungrouped) {
-        self.update(&name(request), |usage| {
-            usage.backoff.note_excess(calls, reason);
-            usage.ungrouped = Some(reason);
-        });
-    }
-
-    /// The size of a group that the call `request` may still join.
-    pub(crate) fn group_calls_max(&self, request: &Request) -> usize {
+    /// The back-off of the script of `request`.
+    pub(crate) fn backoff(&self, request: &Request) -> GroupBackoff {
         let name = name(request);
-        self.lock().get(&name[..]).map_or(CALLS_MAX, |usage| usage.backoff.calls_max())
+        self.lock().get(&name[..]).map(|usage| usage.backoff.clone()).unwrap_or_default()
     }
 
-    /// Notes that so many calls of the script of `request` have shared the commit of an earlier call.
-    pub(crate) fn note_saving(&self, request: &Request, calls: u32) {
-        self.update(&name(request), |usage| usage.backoff.note_saving(calls));
-    }
-
-    /// Whether earlier calls keep the call `request` of `client` out of groups.
-    pub(crate) fn is_barred(&self, request: &Request, client: u64) -> bool {
-        let name = name(request);
-        self.lock().get(&name[..]).is_some_and(|usage| usage.backoff.obstacle(client).is_some())
+    /// Tells the back-off of the script of `request` how a group has fared.
+    pub(crate) fn note_group(&self, request: &Request, note: impl FnOnce(&mut GroupBackoff)) {
+        self.update(&name(request), |usage| note(&mut usage.backoff));
     }
 
     /// Notes a call that `search` has computed on copies.
@@ -117,7 +93,9 @@ impl Usages {
             usage.runs += search.runs;
             usage.time += time;
             usage.backoff.note_end();
-            usage.profile.get_or_insert_default().add_call(command);
+            if let Some(script) = &command.script {
+                usage.profile.get_or_insert_default().add(&script.profile.borrow());
+            }
             if apart.is_some() {
                 usage.cross_shard_calls += 1;
                 usage.apart = apart;

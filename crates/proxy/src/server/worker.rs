@@ -18,9 +18,9 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::coop::unconstrained;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::MissedTickBehavior;
+use weft_copies::Computations;
 use weft_metrics::{Counter, Health, Metrics, Seldom};
 use weft_routing::slot_map::{Mode, SlotMap};
-use weft_scripts::Computations;
 use weft_settings::config::{Current, Endpoint, Isolation, Running, TopologyConfig};
 use weft_settings::threshold::Threshold;
 use weft_shards::transport::keep_alive;
@@ -49,8 +49,8 @@ use crate::commands::operator::OperatorCommands;
 use crate::commands::operator::console::{Question, answer_questions};
 use crate::commands::operator::notices::NoticePoster;
 use crate::commands::revocation::RevocationGuard;
-use crate::execute::cross_shard::transfer::TransferQueues;
-use crate::execute::{OlderProxies, Services};
+use crate::execute::Services;
+use crate::execute::cross_shard::transfer::TransferGroups;
 use crate::monitor::Monitor;
 use crate::paused::Detours;
 use crate::pubsub::PubSub;
@@ -143,8 +143,7 @@ fn services(index: usize, shared: &Shared, engine: &Rc<Engine>) -> Rc<Services> 
         counts: Arc::clone(&shared.counts[index]),
         engine: Rc::clone(engine),
         computations: Computations::new(Rc::clone(engine), super::allowance::clients_bytes_max(shared.config.limits.clients_bytes_max)),
-        transfers: TransferQueues::default(),
-        older_proxies: OlderProxies::default(),
+        transfers: TransferGroups::default(),
         script_groups: HoldGroups::new(Rc::clone(&engine.waits)),
         waiting_calls: Kept::new(&shared.budget),
         detours: Rc::clone(&detours),

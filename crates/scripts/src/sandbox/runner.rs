@@ -3,7 +3,7 @@
 //! A server keeps each text that it has compiled, and a sandbox takes a few hundred KB there. Some clients put their values into the text,
 //! and would fill the server. So a script begins in the *runner*: a sandbox that gets the script as its last argument, and compiles it at
 //! each call. When that has cost about as much as compiling a sandbox, the script gets one of its own, within a
-//! [budget](super::budget).
+//! budget (`crates/copies/src/budget.rs`).
 
 use bytes::Bytes;
 use weft_redis::command::script::split;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::error::ConfigError;
 use super::raw::{self, RawConfig, RawListen, RawLog, RawMultiKey};
 use super::secret::{self, Origin};
-use super::value::Loose;
+use super::value::{Loose, Millis};
 use super::*;
 
 /// Reads `text` and the password files that it names.
@@ -35,7 +35,7 @@ pub(super) fn config(text: &str, file: &str, options: &Options) -> Result<Config
         admin: read.admin(&raw).map_err(|error| options.locate(error))?,
         hand_over: read.hand_over(&raw)?,
         shutdown_delay: read.millis("shutdown_delay_ms", raw.shutdown_delay_ms, 0..=3_600_000, Duration::ZERO)?,
-        topology: read.topology(raw.topology.unwrap_or_default(), affinity, upstream.tls.is_some())?,
+        topology: read.topology(raw.topology.unwrap_or_default(), affinity, &upstream)?,
         transactions: read.transactions(raw.transactions.unwrap_or_default(), upstream.reply_timeout)?,
         upstream,
         sweep: SweepConfig::read_plain(&read, &raw.sweep.unwrap_or_default())?,
@@ -228,11 +228,12 @@ impl Reader<'_> {
     pub(super) fn millis(
         &self,
         key: &str,
-        value: Option<Loose<u64>>,
+        value: Option<Loose<Millis>>,
         bounds: RangeInclusive<usize>,
         default: Duration,
     ) -> Result<Duration, ConfigError> {
         let default = usize::try_from(default.as_millis()).unwrap_or(usize::MAX);
+        let value = value.map(|Loose(Millis(millis))| Loose(millis));
         self.size(key, value, bounds, default).map(|millis| Duration::from_millis(millis as u64))
     }
 

@@ -34,7 +34,19 @@ fn the_sample_is_the_defaults_with_three_static_shards() {
         is_shared: false,
         accepts_strays: false,
     });
-    assert_eq!(Config::parse(SAMPLE, "proxy.yaml"), Ok(Config::with_topology(topology)));
+    let expected = Ok(Config::with_topology(topology));
+    assert_eq!(Config::parse(SAMPLE, "proxy.yaml"), expected);
+    let shows_default = |line: &str| line.trim_start().starts_with('#') && !line.trim_start().starts_with("# ");
+    let lines = SAMPLE.lines().map(|line| if shows_default(line) { line.replacen('#', "", 1) } else { line.to_owned() });
+    assert_eq!(Config::parse(&Vec::from_iter(lines).join("\n"), "proxy.yaml"), expected);
+}
+
+#[test]
+fn the_sample_sets_only_its_shards() {
+    let expected = "{topology: {static: {shards: null}}, upstream: null, transactions: null, sweep: null, limits: null, log: null}";
+    let mut sample: serde_yaml::Value = serde_yaml::from_str(SAMPLE).unwrap();
+    sample["topology"]["static"]["shards"] = serde_yaml::Value::Null;
+    assert_eq!(sample, serde_yaml::from_str::<serde_yaml::Value>(expected).unwrap());
 }
 
 #[test]
@@ -46,8 +58,7 @@ fn the_sample_shows_every_key_and_no_other() {
     {
         let message = error_of(&section.replace('?', "no_such_key_in_any_section"));
         let (_, known) = message.split_once("known here: ").unwrap();
-        // These two have no effect, and are accepted only because older files set them.
-        for key in known.split(", ").filter(|key| !["track_locks_from", "track_watches_from"].contains(key)) {
+        for key in known.split(", ") {
             assert!(SAMPLE.contains(&format!("{key}:")), "proxy.yaml does not show `{key}` of {section}");
         }
     }
@@ -61,6 +72,54 @@ fn the_commented_keys_of_the_sample_are_valid_too() {
     let config = Config::parse(&format!("{SHARDS}{passwords}"), "proxy.yaml").unwrap();
     assert!(config.listen.credentials.admit(b"a long one") && !config.listen.credentials.admit(b"another one"));
     assert_eq!(config.upstream.credentials.login().unwrap().username.unwrap(), "weft");
+}
+
+#[test]
+fn values_may_be_written_as_people_type_them() {
+    let parse = |text: &str| Config::parse(&format!("{SHARDS}{text}"), "proxy.yaml").unwrap();
+    for (typed, plain) in [
+        ("shutdown_delay_ms: 5s", "shutdown_delay_ms: 5000"),
+        ("transactions: {lease_ms: 1.5s, wait_lag_ms: '200 ms'}", "transactions: {lease_ms: 1500, wait_lag_ms: 200}"),
+        ("limits: {client_keepalive_ms: 0s, bulk_bytes_max: 64MB}", "limits: {client_keepalive_ms: 0, bulk_bytes_max: 67108864}"),
+        ("allow_anonymous: Yes\nupstream: {tls: no}", "allow_anonymous: true"),
+        ("affinity: [BullMQ]", "affinity: [bullmq]"),
+    ] {
+        assert_eq!(parse(typed), parse(plain), "{typed}");
+    }
+    assert!(error_beside_shards("limits: {clients_max: 1kb}").contains("not a whole number"));
+}
+
+#[test]
+fn each_time_and_each_size_takes_a_unit() {
+    for key in raw::keys() {
+        let value = if key.contains("_ms") {
+            "2s"
+        } else if key.contains("_bytes") {
+            "1mb"
+        } else {
+            continue;
+        };
+        let line = key.split_once('.').map_or(format!("{key}: {value}"), |(section, key)| format!("{section}: {{{key}: {value}}}"));
+        assert!(Config::parse(&format!("{SHARDS}{line}"), "proxy.yaml").is_ok(), "{line}");
+    }
+}
+
+#[test]
+fn an_address_may_be_a_url_that_agrees_about_tls() {
+    let fixed = |address: &str| format!("topology: {{static: {{shards: [{{name: a, address: '{address}'}}]}}}}");
+    let parse = |text: &str| Config::parse(text, "proxy.yaml").unwrap();
+    for (url, plain) in [("redis://h:1", "h:1"), ("Valkey://h/0", "h:6379"), ("REDIS://[::1]/", "[::1]:6379")] {
+        assert_eq!(parse(&fixed(url)), parse(&fixed(plain)), "{url}");
+    }
+    assert_eq!(parse("topology: {cluster: {seeds: ['redis://h:1']}}"), parse("topology: {cluster: {seeds: ['h:1']}}"));
+    for (url, problem) in [
+        ("rediss://h:1", "does not fit `upstream.tls`"),
+        ("redis://h:1/3", "without a database"),
+        ("http://h:1", "not the URL of a server"),
+        ("redis://user@h:1", "a user or a password"),
+    ] {
+        assert!(error_of(&fixed(url)).contains(problem), "{url}");
+    }
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Runs commands and scripts on copies of their keys. [`weft_scripts`] computes the result. This module finds the texts of the scripts, and
+//! Runs commands and scripts on copies of their keys. [`weft_copies`] computes the result. This module finds the texts of the scripts, and
 //! gives them the undeclared keys that they turn out to need.
 //!
 //! An EVALSHA whose script weft does not have gets a server's answer to an unknown script. The text of a function comes from a shard.
@@ -8,13 +8,13 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use weft_copies::notes::Message;
+use weft_copies::{CrossShardCommand, Lacking, Mode, ScriptOnCopies, Search, share_keys};
 use weft_metrics::Limit;
-use weft_redis::command::script::Analysis;
 use weft_redis::resp::{Proto, error_reply};
 use weft_routing::route;
 use weft_routing::slot_map::ShardId;
-use weft_scripts::sandbox::notes::Message;
-use weft_scripts::{CrossShardCommand, Lacking, Search, Ungrouped, share_keys};
+use weft_scripts::plan::{CopiesPlan, Occasion};
 use weft_settings::config::MultiKey;
 use weft_txn::hold::Turn;
 use weft_txn::watch::Watch;
@@ -55,15 +55,17 @@ impl Services {
         executor: &Executor,
     ) -> Result<Executed, ExecError> {
         let _waiting = Waiting::take(&self.waiting_calls, &commands)?;
-        let mut may_group = !search.is_exec;
+        let mut may_group = !search.is_exec();
         for command in &mut commands {
             may_group &= Box::pin(self.prepare(command, executor)).await?;
         }
-        if !may_group && !search.is_exec && commands.len() > 1 {
+        if !may_group && !search.is_exec() && commands.len() > 1 {
             // A script has changed since the scheduler looked at it. Each call runs again.
             return Err(ExecError::LockWait);
         }
-        search.may_group = may_group;
+        if may_group {
+            search.mode = if commands.len() > 1 { Mode::Group { has_pipeline: true } } else { Mode::MayJoin };
+        }
         let running = self.running(&commands);
         let evals = commands.iter().filter(|command| is_by_text(command.spec));
         let evals = Vec::from_iter(evals.map(|command| (command.spec, command.request.clone())));
@@ -89,30 +91,30 @@ impl Services {
     async fn prepare(&self, command: &mut CrossShardCommand, executor: &Executor) -> Result<bool, ExecError> {
         let cache = &self.scripts.cache;
         let shard = command.keys.first().map(|(_, place)| place.shard);
-        command.source = self.scripts.source(command.spec, &command.request, shard).await?;
-        command.is_monitored = self.monitor.is_any();
-        command.caller = executor.caller.clone().filter(|_| command.is_script());
-        let Some(source) = command.source.clone() else { return Ok(false) };
-        match cache.usages.profile(&command.request) {
-            Some(profile) => *command.profile.borrow_mut() = profile,
+        let Some(mut script) = self.scripts.find(command.spec, &command.request, shard).await? else { return Ok(false) };
+        let profile = cache.usages.profile(&command.request);
+        if profile.is_none() {
             // A read of a module's value goes to its shard only if weft knows the command.
-            None => catalogue::learn_all(&self.engine.shards, cache.analysis(source.text()).questions()).await,
+            catalogue::learn_all(&self.engine.shards, script.questions()).await;
         }
+        if script.is_outdated() {
+            script = cache.table.of(script.source());
+        }
+        let map = self.upstreams.map();
+        let planner = executor.call_planner(&map, Occasion::Alone);
         if command.hidden == 0 {
-            self.scripts.note_proof(command.spec, &command.request);
+            cache.usages.note_proof(&command.request, &planner.plan(Some(&script), &command.call()));
         }
-        let analysis = cache.analysis(source.text());
-        let computed = self.apply_analysis(command, &analysis);
+        let plan = CopiesPlan::new(&script, &command.call(), &planner.circumstances);
+        let mut on_copies = ScriptOnCopies::new(script, plan, executor.caller.clone());
+        on_copies.profile = profile.unwrap_or_default().into();
+        on_copies.is_monitored = self.monitor.is_any();
+        let computed = command.set_script(on_copies, &self.engine.shards);
         self.tracker.remember_given(&computed);
-        let obstacle = if source.is_function() { Some(Ungrouped::UnknownKeys) } else { command.group_obstacle(&analysis) };
-        Ok(cache.usages.note_obstacle(&command.request, executor.client_id, obstacle).is_none())
-    }
-
-    /// Gives `command` the keys that it is sure to use by the `analysis` of its script, and narrows its locks. Returns their names.
-    pub(super) fn apply_analysis(&self, command: &mut CrossShardCommand, analysis: &Analysis) -> Vec<Bytes> {
-        let computed = command.add_computed_keys(analysis, &self.engine.shards, self.undeclared_keys_max());
-        command.narrow_by(analysis);
-        computed
+        let obstacle = command.plan().and_then(|plan| plan.ungrouped);
+        let Some(obstacle) = obstacle.or_else(|| cache.usages.backoff(&command.request).obstacle()) else { return Ok(true) };
+        cache.usages.note_ungrouped(&command.request, obstacle);
+        Ok(false)
     }
 
     /// Computes `commands` when they have their keys. If `search` says that they may group, other calls that wait for the same keys may go
@@ -127,13 +129,11 @@ impl Services {
         let begun = Instant::now();
         let proto = executor.proto;
         search.watched = watch.iter().flat_map(Watch::places).map(|(place, _)| *place).collect();
-        search.is_group = search.may_group && commands.len() > 1;
-        search.has_pipeline = search.is_group;
         // Each further pass has more of their computed keys, of which there are few.
         let computed = loop {
-            if search.may_group && commands.iter().any(|command| !command.keys.is_empty()) {
+            if search.may_group() && commands.iter().any(|command| !command.keys.is_empty()) {
                 let services = Rc::clone(&executor.services);
-                let calls = Rc::new(Calls { services, client_id: executor.client_id, commands: commands.clone(), proto });
+                let calls = Rc::new(Calls { services, commands: commands.clone(), proto });
                 match self.script_groups.admit(&calls, proto).await {
                     Ok(Turn::Alone(hold)) => search.begin_with(*hold),
                     Ok(Turn::InGroup(outcome)) => {
@@ -151,8 +151,6 @@ impl Services {
             }
         };
         self.note_computed(commands, search, &computed, begun);
-        // A pipeline is a group even if no other client has joined it.
-        self.note_unfit_calls(commands, search, |_| None);
         computed
     }
 
@@ -173,8 +171,8 @@ impl Services {
         search.undeclared_max = self.hidden_keys_max(search, commands);
         let computed = loop {
             runs += 1;
-            let unshared = search.is_group.then(|| commands.to_vec());
-            if search.is_group {
+            let unshared = search.is_group().then(|| commands.to_vec());
+            if search.is_group() {
                 match share_keys(commands, &self.upstreams.map()) {
                     Ok(added) => self.tracker.remember_given(&added),
                     Err(error) => break Some(Err(error)),
@@ -196,7 +194,7 @@ impl Services {
             if let Err(error) = Box::pin(self.give_all(search, commands)).await {
                 break Some(Err(error));
             }
-            if search.may_group && has_found_keys && !search.try_latch(commands).await {
+            if search.may_group() && has_found_keys && !search.try_latch(commands).await {
                 break None;
             }
         };
@@ -207,7 +205,7 @@ impl Services {
     /// Records how `commands` have fared: for the counters, for WAIT, and for the next calls of their scripts.
     pub(super) fn note_computed(&self, commands: &[CrossShardCommand], search: &Search, computed: &Computed, begun: Instant) {
         let cache = &self.scripts.cache;
-        if search.is_group {
+        if search.is_group() {
             self.note_group(commands, search, computed.is_ok());
             // These calls run again, and count as calls then.
             if computed.as_ref().is_err_and(|error| !error.may_be_applied()) {
@@ -221,13 +219,15 @@ impl Services {
         if computed.is_ok() {
             self.count_undeclared_crossings(commands, search);
         }
-        for (index, command) in commands.iter().enumerate().filter(|(_, command)| command.source.is_some()) {
+        for (index, command) in commands.iter().enumerate() {
+            let Some(ScriptOnCopies { script, .. }) = command.script.as_deref() else { continue };
             match computed {
                 Ok((Executed::Replies(replies), _)) if is_loaded_by(&replies[index]) => {
-                    cache.note_run_on_copies(command, &replies[index], self.upstreams.map().affinity());
+                    script.note_run(command.has_left_its_groups(&replies[index], self.upstreams.map().affinity()));
                 }
                 Ok(_) => {}
-                Err(_) => cache.note_failure_on_copies(command),
+                // It may work on the keys themselves, so its next call begins there.
+                Err(_) => script.note_run(false),
             }
             for (_, place) in command.keys.iter().rev().take(command.hidden) {
                 self.upstreams.rerouted.note_target(place.shard);
@@ -257,7 +257,7 @@ impl Services {
                 self.counts.count_cross_shard(name);
             }
         };
-        if search.is_exec {
+        if search.is_exec() {
             return count("exec", commands);
         }
         for command in commands {
@@ -277,7 +277,7 @@ impl Services {
     /// setting does not limit the keys of these.
     fn hidden_keys_max(&self, search: &Search, commands: &[CrossShardCommand]) -> usize {
         let map = self.upstreams.map();
-        let has_groups = search.is_exec && commands.iter().any(|command| command.has_groups(map.affinity()));
+        let has_groups = search.is_exec() && commands.iter().any(|command| command.has_groups(map.affinity()));
         self.undeclared_keys_max().max(if has_groups { GROUP_KEYS_MAX } else { 0 })
     }
 

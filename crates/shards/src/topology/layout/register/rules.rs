@@ -8,6 +8,18 @@
 //!
 //! Wrong rules at the shards would hide keys, and lock out the wefts with the right file. So [`Register::judge_rules`] alone decides
 //! whether the rules of a file may be added to a layout. A weft that starts, `weft check`, a reshard and a migration all ask it.
+//!
+//! Where the layout has no rules, it depends on what a weft finds when it starts:
+//!
+//! | It finds that | It |
+//! |---|---|
+//! | keys were written without a rule of the file | exits |
+//! | a running weft has other rules | exits |
+//! | the same, but the keys show that this running weft lacks a rule | warns, serves, and stores no rules |
+//! | other keys are misplaced, as when the file lacks a rule | warns, serves, and stores no rules |
+//! | none of these holds | stores the rules |
+//!
+//! With `--accept-strays`, the weft starts in each case. It stores its rules unless that would lock out a running weft.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,6 +28,7 @@ use std::sync::atomic::Ordering;
 use futures::future::{join_all, try_join_all};
 use tokio::time::timeout;
 use tracing::warn;
+use weft_redis::client_list::{Client, clients};
 use weft_settings::affinity::{self, Edit, Rule};
 use weft_settings::node_addr::NodeAddr;
 
@@ -67,11 +80,10 @@ struct Peer {
 
 impl Peer {
     /// Reads a line of CLIENT LIST; see [`Register::name`]. It skips the connections of this process, whose name is `own`.
-    fn parse(line: &str, own: &str) -> Option<Self> {
-        let field = |name: &str| line.split(' ').find_map(|field| field.strip_prefix(name));
-        let name = field("name=").filter(|name| !name.starts_with(own))?;
+    fn parse(client: Client<'_>, own: &str) -> Option<Self> {
+        let name = client.get("name").filter(|name| !name.starts_with(own))?;
         let digest = name.strip_prefix("weft-")?.split_once('-').filter(|(process, _)| process.len() == 16)?.1.split('-').next()?;
-        Some(Self { address: field("addr=")?.to_owned(), rules: u64::from_str_radix(digest, 16).ok()? })
+        Some(Self { address: client.get("addr")?.to_owned(), rules: u64::from_str_radix(digest, 16).ok()? })
     }
 }
 
@@ -228,8 +240,8 @@ impl Register {
             }
         }
         // Some services withhold CLIENT LIST, which leaves the sample.
-        let clients = redis::cmd("CLIENT").arg("LIST").query_async::<Vec<u8>>(&mut server).await.unwrap_or_default();
-        let peers = Vec::from_iter(String::from_utf8_lossy(&clients).lines().filter_map(|line| Peer::parse(line, self.name())));
+        let list = redis::cmd("CLIENT").arg("LIST").query_async::<Vec<u8>>(&mut server).await.unwrap_or_default();
+        let peers = Vec::from_iter(clients(&String::from_utf8_lossy(&list)).filter_map(|client| Peer::parse(client, self.name())));
         let stored_rules = stored.and_then(|stored| Head::parse(&stored)?.rules);
         Ok(Evidence { member, stored_rules, strays, hidden, used_rules, peers })
     }
