@@ -7,6 +7,9 @@
 //! key, and the deletion of an absent key leaves no trace.
 //!
 //! Nothing else needs this: BLMOVE leaves its element in the destination, and XREADGROUP leaves its entries pending.
+//!
+//! A client that closes within 0.15 s of its request is still answered. weft logs an element that its shard has not taken back within
+//! `transactions.patience_ms`.
 
 use std::time::Duration;
 

@@ -2,6 +2,8 @@
 //!
 //! If one participant has these and the declared keys, the call [declares](super::CallPlan::with_computed_keys) them, and is then like any
 //! other proven call.
+//!
+//! A script that uses `#KEYS` or loops over KEYS is exempt.
 
 use weft_redis::command::script::{Analysis, KeyName, Unproven};
 use weft_routing::route;

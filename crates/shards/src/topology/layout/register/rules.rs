@@ -8,6 +8,18 @@
 //!
 //! Wrong rules at the shards would hide keys, and lock out the wefts with the right file. So [`Register::judge_rules`] alone decides
 //! whether the rules of a file may be added to a layout. A weft that starts, `weft check`, a reshard and a migration all ask it.
+//!
+//! Where the layout has no rules, it depends on what a weft finds when it starts:
+//!
+//! | It finds that | It |
+//! |---|---|
+//! | keys were written without a rule of the file | exits |
+//! | a running weft has other rules | exits |
+//! | the same, but the keys show that this running weft lacks a rule | warns, serves, and stores no rules |
+//! | other keys are misplaced, as when the file lacks a rule | warns, serves, and stores no rules |
+//! | none of these holds | stores the rules |
+//!
+//! With `--accept-strays`, the weft starts in each case. It stores its rules unless that would lock out a running weft.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
