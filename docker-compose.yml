@@ -8,7 +8,7 @@
 # WEFT_PORT publishes weft on another port, or on a free one if it is empty. `make test-compose` runs tests against this file.
 
 x-node: &node
-  image: redis:7
+  image: redis:8.8
   # Without the append-only file, a primary would come back empty from a restart, and its replica would copy that.
   command: [redis-server, --cluster-enabled, "yes", --cluster-node-timeout, "5000",
             --save, "", --appendonly, "yes", --repl-diskless-sync-delay, "0", --protected-mode, "no"]
@@ -33,7 +33,7 @@ services:
 
   # Forms the cluster, once, and ends.
   cluster:
-    image: redis:7
+    image: redis:8.8
     depends_on:
       redis-1: {condition: service_healthy}
       redis-2: {condition: service_healthy}
@@ -56,7 +56,7 @@ services:
 
   # Shows the transfer and ends.
   client:
-    image: redis:7
+    image: redis:8.8
     depends_on:
       weft: {condition: service_healthy}
     environment: {REDISCLI_AUTH: sesame}

@@ -3,7 +3,7 @@
 # prints NOT RUN with the reason, and succeeds.
 #
 # An engine that answers is used as it is. Otherwise root gets one in a temporary folder, which ends with the command. Its base images are
-# made of Debian's packages, so it needs no image registry.
+# made of Debian's packages and conda-forge's Redis, so it needs no image registry.
 set -euo pipefail
 
 command="$*"
@@ -39,10 +39,12 @@ start_engine() {
 
 # The packages are only unpacked. Installing them takes several times as long.
 make_images() {
-    timeout 90 mmdebstrap --variant=extract --include=bash,coreutils,dash,grep,libc-bin,libgcc-s1,redis-server,sed bookworm "$work/root" &&
+    timeout 90 mmdebstrap --variant=extract --include=bash,coreutils,dash,grep,libc-bin,libgcc-s1,sed bookworm "$work/root" &&
+        timeout 90 micromamba create --yes --always-copy --prefix "$work/root/opt/redis" --override-channels --channel conda-forge redis-server=8.8 &&
+        ln -s /opt/redis/bin/redis-server /opt/redis/bin/redis-cli "$work/root/usr/bin" &&
         tar -C "$work/root" -cf "$work/root.tar" . &&
         docker import "$work/root.tar" debian:bookworm-slim &&
-        docker import --change 'WORKDIR /data' --change 'VOLUME /data' "$work/root.tar" redis:7
+        docker import --change 'WORKDIR /data' --change 'VOLUME /data' "$work/root.tar" redis:8.8
 }
 
 # Debian 12 has only version 1 of Compose.
@@ -55,13 +57,13 @@ install_compose() {
 }
 
 if logged docker ps; then
-    for image in debian:bookworm-slim redis:7; do
+    for image in debian:bookworm-slim redis:8.8; do
         logged docker image inspect "$image" || logged timeout 60 docker pull "$image" || give_up "the image $image cannot be pulled"
     done
 else
     start_engine
-    logged make_images || give_up "no base images can be made of Debian's packages"
+    logged make_images || give_up "no base images can be made"
 fi
 logged docker compose version || logged install_compose || give_up "Docker has no Compose plugin"
-logged timeout 30 docker run --rm --publish 127.0.0.1::6379 redis:7 redis-server --version || give_up "the engine cannot run containers"
+logged timeout 30 docker run --rm --publish 127.0.0.1::6379 redis:8.8 redis-server --version || give_up "the engine cannot run containers"
 "$@"

@@ -15,7 +15,7 @@ services:
   # A plain server of the nodes' version. Tests compare weft's replies with its replies.
   alone:
     <<: *published
-    image: redis:7
+    image: redis:8.8
     command: [redis-server, --save, "", --protected-mode, "no"]
 
   # The image of this run, so that the user's own `weft` stays.
