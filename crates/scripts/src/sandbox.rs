@@ -37,7 +37,7 @@
 //! [`source`]. Scripts that are seldom called share one sandbox (`runner`).
 //!
 //! The undo log takes a DUMP of a value whose encoding it does not know, and before any command or option that it does not know. So an XADD
-//! with IDMP takes time in proportion to the stream.
+//! with IDMP takes time in proportion to the stream. On Redis 8.12 it does so before SETBIT and BITFIELD too, which may change the encoding.
 //!
 //! - DEL, UNLINK and RENAME keep a value above 16 KiB under an internal name until the script ends. They take a DUMP instead while the
 //!   shard has subscribers of keyspace notifications or patterns.
