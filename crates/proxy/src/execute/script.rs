@@ -101,8 +101,12 @@ impl Executor {
     }
 
     async fn call(&self, call: &ScriptCall) -> Result<Bytes, ExecError> {
-        let _hold = if call.plan.selects { Some(Box::pin(self.hold_other_databases(&[call])).await?) } else { None };
-        match self.run_once(call).await? {
+        let hold = if call.plan.selects { Some(Box::pin(self.hold_other_databases(&[call])).await?) } else { None };
+        let outcome = self.run_once(call).await;
+        if let Some(hold) = hold {
+            Box::pin(hold.release()).await;
+        }
+        match outcome? {
             Outcome::Answered(answer) => Ok(answer.deliver(self).await),
             Outcome::Strayed(strayed) => Box::pin(self.run_again(strayed)).await,
         }
