@@ -125,7 +125,9 @@ fn random_writes_have_the_replies_the_events_and_the_result_of_one_server() {
 
 #[test]
 fn commands_that_derive_a_key_from_another_shard_have_the_events_of_one_server() {
-    let (writes, events) = (Vec::from_iter(DERIVATIONS.split('|')), ["--notify-keyspace-events", "KAn"]);
+    // Redis 7.0 stores a key whose time has passed. Its next event is then `expired` or `del`, whichever happens first.
+    let is_deterministic = |write: &&str| Flavor::main() != Flavor::Redis7 || !write.ends_with("PXAT 5");
+    let (writes, events) = (Vec::from_iter(DERIVATIONS.split('|').filter(is_deterministic)), ["--notify-keyspace-events", "KAn"]);
     for (seed, mode) in Mode::ALL.into_iter().enumerate() {
         let shards = Shards::start_with(mode, Flavor::main(), 2, &events);
         let (weft, plain) = (Weft::start(&shards), Server::start(Flavor::main(), &events));
@@ -153,10 +155,11 @@ fn commands_that_derive_a_key_from_another_shard_have_the_events_of_one_server()
                         vec![side.client.receive()]
                     }
                 };
+                let state = Vec::from_iter(keys.chunks(2).map(|keys| side.state(keys)));
                 // A RENAME sends `new` for its destination after `rename_from`, where one server sends it before.
                 let mut events = side.events(&tags);
                 events.sort_by_key(|event| event.split(' ').next().map(str::to_owned));
-                (events, replies, Vec::from_iter(keys.chunks(2).map(|keys| side.state(keys))))
+                (events, replies, state)
             });
             assert_eq!(through_weft, expected, "{mode:?} {round}: {commands:?}");
         }
