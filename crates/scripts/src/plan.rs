@@ -1,7 +1,7 @@
 //! Hot path: chooses how one call of a script runs. The direct route, the scheduler, the executor, WEFT EXPLAIN and WEFT SCRIPTS all read
 //! this plan.
 //!
-//! [`choose_way`] is the table in `docs/internals/scripts.md`, row by row. What depends on the moment stays with the routes: the health of
+//! `choose_way` is the table in `docs/internals/scripts.md`, row by row. What depends on the moment stays with the routes: the health of
 //! shards, blocked clients, sizes and the slow start.
 //!
 //! A proof holds for one call, one user and one set of affinity rules. So nothing keeps a plan beyond its request, and each further run of
