@@ -71,7 +71,7 @@ async fn prepared(source: &mut Servers, participants: Vec<Participant>) -> Resul
 
 /// The staged `commands`, with writes of the clients' keys in place of those that pass a value through an internal name for the sake of
 /// their events (`crates/copies/src/replay/derived.rs`).
-fn without_spares(commands: Vec<Vec<Bytes>>) -> Result<Vec<Vec<Bytes>>> {
+pub(super) fn without_spares(commands: Vec<Vec<Bytes>>) -> Result<Vec<Vec<Bytes>>> {
     let (mut plain, mut building) = (Vec::new(), Vec::new());
     for words in commands {
         let name = String::from_utf8_lossy(&words[0]).to_ascii_lowercase();

@@ -19,6 +19,7 @@ use super::plan::Draft;
 use super::scratch::Scratch;
 use super::shift::Shift;
 use super::{Selection, Target, proxy};
+use crate::backup::pending::without_spares;
 use crate::copier::{Entry, Trial};
 use crate::job::{say, unix_ms};
 
@@ -60,7 +61,13 @@ impl Replay {
     /// Keeps the commands on which the keys of `selection` depend. Fails if the target is `lacking` one.
     pub(super) fn select(&mut self, selection: &Selection, lacking: &BTreeSet<Bytes>) -> Result<()> {
         for part in self.parts.iter_mut().rev() {
-            for (db, words) in std::mem::take(&mut part.commands).into_iter().rev() {
+            // A backup that version 0.7.0 has taken beside this one has the commands as they were staged.
+            let mut commands = Vec::new();
+            for alike in std::mem::take(&mut part.commands).chunk_by(|one, next| one.0 == next.0) {
+                let plain = without_spares(alike.iter().map(|(_, words)| words.clone()).collect())?;
+                commands.extend(plain.into_iter().map(|words| (alike[0].0, words)));
+            }
+            for (db, words) in commands.into_iter().rev() {
                 let (named, are_all) = keys_of(&words);
                 let keys = if are_all { named.iter().map(|(at, _)| (db, words[*at].clone())).collect() } else { part.locked.clone() };
                 if keys.iter().any(|key| selection.has(key.0, &key.1) || self.keys.contains_key(key)) {
