@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub const RIGHTS: &str = "asking bgsave client|setname cluster|slots command|info config|get dbsize del discard dump echo eval evalsha \
     exec exists flushall flushdb get getdel getrange hdel hexists hget hgetall hkeys hlen hrandfield hset \
     info keys lindex linsert llen lmpop lpop lpos lpush lrange lrem lset memory|usage mset msetnx multi \
-    object|encoding persist pexpireat pexpiretime ping pttl pubsub|numsub randomkey rename restore rpop rpush sadd \
+    object|encoding persist pexpire pexpireat pexpiretime ping pttl pubsub|numsub randomkey rename restore rpop rpush sadd \
     scan scard script|load select set setrange sismember smembers smismember smove sort_ro srandmember srem \
     sscan strlen time type unlink unwatch watch xack xadd xclaim xdel xgroup|create xinfo|stream xlen xpending \
     xrange xrevrange xsetid xtrim zadd zcard zcount zmpop zpopmax zpopmin zrange zrangebyscore zrem zscore";
