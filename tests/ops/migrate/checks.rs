@@ -65,11 +65,11 @@ fn a_weft_of_an_earlier_version_makes_it_refuse() {
     let [source, target] = [0, 1].map(|_| Shards::fixed(Flavor::main(), 1));
     let mut earlier = source.servers()[0].client();
     earlier.must_ok("CLIENT SETNAME weft-0123456789abcdef-da39a3ee5e6b");
-    Operator::of(&source).must_fail(&to(&target), &format!("the weft at {} is of a version", earlier.local_address()));
+    Operator::of(&source).must_fail(&to(&target), &format!("the weft at {} follows no stored layout", earlier.local_address()));
     let scene = Scene::start(Mode::Cluster);
     let mut earlier = scene.target.servers()[1].client();
     earlier.must_ok("CLIENT SETNAME weft");
-    scene.operator.must_fail(SWITCH, &format!("the weft at {} is of a version", earlier.local_address()));
+    scene.operator.must_fail(SWITCH, &format!("the weft at {} follows no stored layout", earlier.local_address()));
 }
 
 #[test]
