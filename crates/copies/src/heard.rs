@@ -39,7 +39,8 @@ impl Heard {
 
     /// Checks that no client is known to get false events of `changes`, the result of `commands`.
     ///
-    /// MOVE is exempt. Only that command has its events, and it would write to both participants at once.
+    /// MOVE is exempt. Only that command has its events, and it would write to both participants at once. So is a key whose time may end
+    /// during the commit, where no command could be repeated with the same result.
     ///
     /// # Errors
     /// [`ExecError::Rejected`] if one would.
@@ -52,7 +53,8 @@ impl Heard {
     ) -> Result<(), ExecError> {
         let moved =
             BTreeSet::from_iter(commands.iter().filter(|command| command.spec.name == "move").map(|command| command.request.arg(1)));
-        let misled = Vec::from_iter(self.misled(changes, replay).filter(|item| !moved.contains(&item.key[..])));
+        let is_exempt = |item: &Item| moved.contains(&item.key[..]) || replay.expiring.contains(&item.name());
+        let misled = Vec::from_iter(self.misled(changes, replay).filter(|item| !is_exempt(item)));
         for shard in BTreeSet::from_iter(misled.iter().map(|item| item.place.shard)) {
             let items = Vec::from_iter(misled.iter().copied().filter(|item| item.place.shard == shard));
             if has_audience(shards, shard, &items).await {

@@ -55,7 +55,7 @@ struct Log<'a> {
     hashes: BTreeMap<Name, Hash>,
     /// The keys that may have expiring elements which weft cannot read.
     unreadable: BTreeSet<Name>,
-    /// The keys that have got an expiry which may have passed during the run.
+    /// The keys with an expiry that may have passed during the run, or may pass before commit without a way to bring them back.
     fleeting: BTreeSet<Name>,
     writes: Vec<Write>,
     /// The keys that the calls may have written, and those among them that commit as usual.
@@ -133,9 +133,14 @@ impl Computations {
         reply_room::can_afford((1 + room::COPIES) * bytes).ok_or(Setback::NoRoom)?;
         let mut log = Log::new(items, worked, began_ms..=now_ms, self.shards.abilities().evicts);
         let mut calls = Calls::of(job.commands, job.proto, Some(worked), &worked.looks);
-        while let Some(call) = calls.next(|_| false).await? {
+        while let Some(mut call) = calls.next(|_| false).await? {
+            // A COPY to another database has lost its name, because its words alone do not tell where its keys are.
+            if job.commands[call.id.0].spec.name == "copy" {
+                call.name = "copy";
+            }
             if !job.commands[call.id.0].is_unheard && log.add(&call, review).is_none() {
                 log.left_out.extend(call.written.iter().cloned());
+                log.fleeting.extend(call.written.iter().filter(|_| call.touch.part == Part::Expiry).cloned());
             }
             log.written.extend(call.written);
         }
@@ -152,6 +157,7 @@ impl Computations {
             let is_whole = item.partial_copy.is_none() && !item.is_opaque;
             if left_ms <= 0 || left_ms < soon_ms && is_whole && revival(item).is_none() {
                 log.left_out.insert(item.name());
+                log.fleeting.insert(item.name());
             }
         }
         log.writes.retain(|write| !log.left_out.contains(&write.key));
@@ -410,7 +416,11 @@ impl<'a> Log<'a> {
 
     /// The commands for the keys that are not left out. `spare` makes an internal name at a place.
     async fn replay(self, worked: &Worked, spare: impl Fn(Place) -> Result<Bytes, ExecError>) -> Result<Replay, ExecError> {
-        let mut replay = Replay { keys: &self.written - &self.left_out, commands: Vec::new() };
+        let ends_soon = |(item, after): &(&Item, Option<&Image>)| {
+            after.zip(worked.now_at(item)).is_some_and(|(after, now_ms)| (1..now_ms + IMMINENT_MS).contains(&after.expires_ms))
+        };
+        let expiring = self.left_out.iter().filter(|name| self.fleeting.contains(*name) || self.keys.get(*name).is_some_and(ends_soon));
+        let mut replay = Replay { keys: &self.written - &self.left_out, expiring: expiring.cloned().collect(), commands: Vec::new() };
         for name in BTreeSet::from_iter(self.writes.iter().map(|write| &write.key)) {
             give_way().await;
             let (item, after) = self.keys[name];

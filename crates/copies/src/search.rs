@@ -3,7 +3,7 @@
 //! A run on copies takes each key that it lacks for absent, and notes it. The next round locks and reads these keys too, each as far as its
 //! [need](needs) goes. Suppose they are all absent, and the other keys have the values that the run saw. Then the run is one that a server
 //! could have made under the new locks, and its result counts. That saves a run. For a script that names keys after a new stream ID, it is
-//! the only way to end: each further run would name other keys.
+//! the only way to end: each further run would name other keys. The same holds for channels whose subscribers it counts.
 //!
 //! The [limits](Limits) of a run serve three kinds of script that guesses mislead:
 //!
@@ -54,6 +54,8 @@ pub struct Search {
     pub mode: Mode,
     /// A client of this process subscribes to keyspace notifications, so they may have been switched on since the last probe.
     pub has_subscribers: bool,
+    /// The command is a script that could as well run in place.
+    pub is_optional: bool,
     /// A run has noted too little for its writes to commit as they were called (`replay.rs`).
     pub(super) notes_all_writes: bool,
     /// How many of its commands have avoided copies in the last round.
@@ -84,6 +86,8 @@ pub struct Search {
     pub(super) by_value: bool,
     /// After [`ExecError::Undeclared`]: the index of each script that lacked something, and what its caller has to add.
     pub lacking: Vec<(usize, Lacking)>,
+    /// The views that the last run has lacked are just what it has guessed.
+    pub has_guessed_views: bool,
 }
 
 /// What the commands of a computation are to each other.
@@ -212,7 +216,10 @@ impl Search {
         let Guessed { values, worked } = self.guessed.take()?;
         // A listing does not show the keys that earlier commands have guessed.
         let is_listed_later = |at: usize| commands.iter().skip(at + 1).any(|command| !command.views.is_empty());
-        if worked.notes.iter().any(|(at, notes)| notes.lacks_any() && is_listed_later(*at)) {
+        if worked.notes.iter().any(|(at, notes)| !notes.lacks.is_empty() && is_listed_later(*at)) {
+            return None;
+        }
+        if !self.has_guessed_views && worked.notes.values().any(|notes| !notes.views.is_empty()) {
             return None;
         }
         let mut values = with_guesses(values, commands, &worked)?;
@@ -295,11 +302,11 @@ impl Search {
     }
 }
 
-/// Adds to `values` what `worked` has made of the keys that it lacked. `None` if that run cannot count: it lacked a view, made a value up,
-/// wrote beyond `maxmemory`, or two commands saw different copies of a key.
+/// Adds to `values` what `worked` has made of the keys that it lacked. `None` if that run cannot count: it made a value up, wrote
+/// beyond `maxmemory`, or two commands saw different copies of a key.
 fn with_guesses(mut values: HashMap<Name, Change>, commands: &[CrossShardCommand], worked: &Worked) -> Option<HashMap<Name, Change>> {
     for (at, notes) in &worked.notes {
-        let command = commands.get(*at).filter(|_| notes.views.is_empty() && !notes.overdrew)?;
+        let command = commands.get(*at).filter(|_| !notes.overdrew)?;
         for lack in notes.lacks.iter().filter(|lack| lack.guess != Guess::Earlier) {
             let Guess::Absent(after) = &lack.guess else { return None };
             let left = command.may_write(&lack.key).then(|| after.clone());

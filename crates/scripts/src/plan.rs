@@ -62,7 +62,7 @@ pub struct CallPlan {
     /// It may publish a message. The sandbox refuses a PUBLISH of any other call, which then runs on copies.
     pub publishes: bool,
     /// It may use the reply to a PUBLISH, which only a run on copies gets from all shards and wefts.
-    counts_receivers: bool,
+    pub counts_receivers: bool,
     /// It may write any key of another database of a single server.
     pub selects: bool,
     /// It may read the server's clock.
@@ -107,7 +107,8 @@ pub fn plan(script: Option<&Script>, call: &Call<'_>, circumstances: &Circumstan
         plan.publishes = publishes(script, call.request, proof.is_ok());
         // The sandbox of a restricted user could publish for a call that does not spell the command out.
         let may_publish = plan.publishes || circumstances.user.is_some();
-        plan.counts_receivers = may_publish && !circumstances.is_one_server() && script.analysis.may_count_receivers(call.request);
+        let counts = may_publish && script.analysis.may_count_receivers(call.request) || proof.is_err() && script.spells_pubsub;
+        plan.counts_receivers = counts && !circumstances.is_one_server();
         plan.reads_clock = script.analysis.may_read_clock(call.request);
     }
     plan.way = choose_way(script, call, circumstances, &plan);
@@ -149,7 +150,7 @@ impl CallPlan {
         self.proof == Ok(Reach::Keys) && self.builds_names
     }
 
-    /// Its `call` with the computed keys among its KEYS, and the plan for that. `None` unless one participant has all of these keys, the
+    /// Returns `call` with the computed keys among its KEYS, and the plan for that. `None` unless one participant has all of these keys, the
     /// caller may declare them, and that gives the call a proof. The script must not be able to see the difference.
     pub fn with_computed_keys(&self, script: &Script, call: &Routed, circumstances: &Circumstances<'_>) -> Option<(Routed, Self)> {
         let count = call.keys.len();
@@ -193,7 +194,7 @@ fn choose_way(script: Option<&Script>, call: &Call<'_>, circumstances: &Circumst
         Some(_) if circumstances.occasion == (Occasion::Transaction { needs_records: true }) => CallWay::OnCopies,
         // Without a proof it may never publish, so it leaves for copies only when it does.
         Some(_) if plan.counts_receivers && plan.proof.is_ok() => CallWay::OnCopies,
-        Some(script) if circumstances.is_heard && may_undo_writes(&script.analysis, circumstances, plan) => CallWay::OnCopies,
+        Some(script) if circumstances.is_heard && is_likely_to_undo_writes(script, call, circumstances, plan) => CallWay::OnCopies,
         Some(script) if script.has_just_roamed() && is_likely_to_roam(call, circumstances, plan) => CallWay::OnCopies,
         Some(_) => CallWay::Sandboxed,
     }
@@ -227,8 +228,12 @@ fn is_certain(call: &Call<'_>, plan: &CallPlan) -> bool {
     plan.proof.is_ok() && call.keys > 0 && !plan.counts_receivers
 }
 
-/// Whether a run in place may write, and then be undone and start again. Subscribers would hear of both.
-fn may_undo_writes(analysis: &Analysis, circumstances: &Circumstances<'_>, plan: &CallPlan) -> bool {
+/// Whether a run in place might well write, and then be undone and start again. Subscribers would hear of both.
+fn is_likely_to_undo_writes(script: &Script, call: &Call<'_>, circumstances: &Circumstances<'_>, plan: &CallPlan) -> bool {
+    if script.keeps_to_groups() && has_group(call, circumstances) {
+        return false;
+    }
+    let analysis = &script.analysis;
     let may_start_again = circumstances.undeclared_keys_max > 0 && circumstances.occasion != Occasion::Retry;
     let calls_write =
         analysis.commands().is_none_or(|commands| commands.iter().any(|spec| spec.is_write() || !spec.subcommands.is_empty()));
@@ -240,15 +245,17 @@ fn is_likely_to_roam(call: &Call<'_>, circumstances: &Circumstances<'_>, plan: &
     let first_computed = plan.computed_keys.first();
     match circumstances.occasion {
         // Keys with a group may give it all that it needs, whatever other calls did.
-        Occasion::Alone | Occasion::Pipeline if call.keys > 0 => {
-            call.key_names().all(|key| circumstances.map.affinity().group(key).is_none())
-        }
+        Occasion::Alone | Occasion::Pipeline if call.keys > 0 => !has_group(call, circumstances),
         // A run in place is the cheapest way to find a first key.
         Occasion::Alone => first_computed.is_some_and(|key| key.is_certain),
         // With computed keys it can join a group.
         Occasion::Pipeline => first_computed.is_some(),
         Occasion::Retry | Occasion::WholeTransaction | Occasion::Transaction { .. } => false,
     }
+}
+
+fn has_group(call: &Call<'_>, circumstances: &Circumstances<'_>) -> bool {
+    call.key_names().any(|key| circumstances.map.affinity().group(key).is_some())
 }
 
 fn options(script: &Script, call: &Call<'_>, circumstances: &Circumstances<'_>, plan: &CallPlan) -> Options {

@@ -27,6 +27,8 @@ pub struct Script {
     pub(crate) spells_publish: bool,
     /// The same for "select", between quotes. Without them it is a function of Lua's.
     pub(crate) spells_select: bool,
+    /// The same for PUBSUB.
+    pub(crate) spells_pubsub: bool,
     is_read_only: bool,
     /// The text inside a lock check. The first call without a sandbox makes it.
     guarded: OnceLock<Arc<Guarded>>,
@@ -37,6 +39,8 @@ pub struct Script {
     /// Whether any call has *roamed*, and whether the last one has. That chooses where a call begins, and never its result.
     has_roamed: AtomicBool,
     has_just_roamed: AtomicBool,
+    /// How many runs have begun or ended since the last one that has roamed.
+    runs_since_roaming: AtomicUsize,
 }
 
 /// What a call may read, for client-side caching.
@@ -49,6 +53,9 @@ pub enum Reads {
     Unknown,
 }
 
+/// On copies, a queue's script takes twenty times as long. So many calls delay its other clients for less than a second.
+const RUNS_UNTIL_TRUSTED: usize = 32;
+
 impl Script {
     /// Analyses `source`.
     pub fn new(source: Source) -> Self {
@@ -58,6 +65,7 @@ impl Script {
             digest: digest(text).into(),
             analysis: Analysis::of(text),
             spells_publish: spells(b"publish"),
+            spells_pubsub: spells(b"'pubsub'") || spells(b"\"pubsub\""),
             spells_select: spells(b"'select'") || spells(b"\"select\""),
             is_read_only: source.says_no_writes(),
             guarded: OnceLock::new(),
@@ -65,6 +73,7 @@ impl Script {
             runner_calls: Arc::default(),
             has_roamed: AtomicBool::default(),
             has_just_roamed: AtomicBool::default(),
+            runs_since_roaming: AtomicUsize::default(),
             source,
         }
     }
@@ -111,6 +120,19 @@ impl Script {
     pub fn note_run(&self, has_roamed: bool) {
         self.has_roamed.fetch_or(has_roamed, Ordering::Relaxed);
         self.has_just_roamed.store(has_roamed, Ordering::Relaxed);
+        if has_roamed { self.runs_since_roaming.store(0, Ordering::Relaxed) } else { self.count_run() }
+    }
+
+    /// Counts a run that has not roamed so far. One on copies counts when it begins too, so that a crowd does not queue for copies.
+    pub fn count_run(&self) {
+        if !self.keeps_to_groups() {
+            self.runs_since_roaming.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether many runs in a row have kept to their keys and their groups.
+    pub(crate) fn keeps_to_groups(&self) -> bool {
+        self.runs_since_roaming.load(Ordering::Relaxed) >= RUNS_UNTIL_TRUSTED
     }
 
     pub(crate) fn has_roamed(&self) -> bool {
@@ -125,6 +147,7 @@ impl Script {
     pub fn forget_runs(&self) {
         self.has_roamed.store(false, Ordering::Relaxed);
         self.has_just_roamed.store(false, Ordering::Relaxed);
+        self.runs_since_roaming.store(0, Ordering::Relaxed);
     }
 
     /// The requests that ask a shard about those of its commands that weft does not know.

@@ -177,6 +177,8 @@ pub struct ChainTerms {
     pub form: Form,
     /// A long script may block the shared connection, on which the server could not answer `BUSY`.
     pub needs_own_conn: bool,
+    /// A script may write any key of another database of a single server. So each guard also checks the wildcards there.
+    pub selects: bool,
 }
 
 /// Whether plain `commands` can be a link. Only a script can wait for the baton, so all up to the last write run in Lua.
@@ -258,7 +260,7 @@ pub async fn advance(waits: &Waits, links: &[&Link], terms: ChainTerms) -> Resul
 pub async fn try_once(waits: &Waits, links: &[&Link], proto: Proto) -> Result<Vec<LinkResult>, ExecError> {
     let writes = links.iter().any(|link| link.writes);
     for form in [Form::Digest, Form::Text] {
-        let terms = ChainTerms { kind: ChainKind::Pipeline, proto, form, needs_own_conn: false };
+        let terms = ChainTerms { kind: ChainKind::Pipeline, proto, form, needs_own_conn: false, selects: false };
         let flight = Flight::of(links, terms, &waits.shards.upstreams.map()).ok_or(ExecError::Unreachable)?;
         waits.shards.refuse_without_multi(&flight.first().participant)?;
         let target = waits.shards.target(&flight.first().participant, None).ok_or(ExecError::LockWait)?;

@@ -167,6 +167,61 @@ fn commands_that_derive_a_key_from_another_shard_have_the_events_of_one_server()
 }
 
 #[test]
+fn a_copy_to_another_database_has_its_own_event() {
+    let shards = Shards::fixed_with(Flavor::main(), 2, &EVENTS);
+    let weft = Weft::start(&shards);
+    let (mut side, mut other) = (Side::new(weft.client(), weft.client()), weft.client());
+    other.must_ok("SELECT 1");
+    other.must_ok("SET {t}a 1 EX 1000");
+    other.must_int("COPY {t}a {t}a DB 0", 1);
+    assert_eq!(side.events(&["t"]), ["{t}a copy_to"]);
+    side.client.must_bulk("GET {t}a", "1");
+    side.client.must_int("PERSIST {t}a", 1);
+}
+
+#[test]
+fn a_script_that_fails_at_a_select_has_no_events() {
+    let shards = Shards::fixed_with(Flavor::main(), 2, &EVENTS);
+    let weft = Weft::start(&shards);
+    let mut side = Side::new(weft.client(), weft.client());
+    side.client.must_ok("SET {t}a 1");
+    side.client.must_err(&["EVAL", "redis.call('DEL', KEYS[1]) redis.call('SELECT', 1)", "1", "{t}a"], "CROSSSLOT");
+    assert_eq!(side.events(&["t"]), ["{t}a set"]);
+}
+
+#[test]
+fn a_key_whose_time_ends_during_the_run_is_not_refused() {
+    let shards = Shards::fixed_with(Flavor::main(), 2, &EVENTS);
+    let weft = Weft::start(&shards);
+    let mut side = Side::new(weft.client(), weft.client());
+    let keys = [0, 1].map(|shard| shards.key_on(shard, "k"));
+    let script = "redis.call('SET', KEYS[1], 1, 'PX', 1) redis.call('INCR', KEYS[1]) for _ = 1, 500000 do end \
+        return redis.call('INCR', KEYS[2])";
+    side.client.must_int(&["EVAL", script, "2", &keys[0], &keys[1]], 1);
+}
+
+#[test]
+fn a_script_that_keeps_to_its_group_does_not_stay_on_copies() {
+    const FOLLOW: &str = "local key = KEYS[1] for _ = 1, ARGV[1] do key = redis.call('GET', key) end return redis.call('INCR', key)";
+    let shards = Shards::fixed_with(Flavor::main(), 2, &EVENTS);
+    let weft = Weft::start(&shards);
+    let mut side = Side::new(weft.client(), weft.client());
+    for number in 0..100 {
+        side.client.must_ok(&format!("SET {{t}}{number} {{t}}{}", number + 1));
+    }
+    let copies = || shards.servers().iter().map(|server| server.calls("restore")).sum::<usize>();
+    // A long search gives up.
+    side.client.must_int(&["EVAL", FOLLOW, "1", "{t}0", "100"], 1);
+    assert!(copies() < 100, "{}", copies());
+    for count in 2..40 {
+        side.client.must_int(&["EVAL", FOLLOW, "1", "{t}99", "1"], count);
+    }
+    let before = copies();
+    side.client.must_int(&["EVAL", FOLLOW, "1", "{t}99", "1"], 40);
+    assert_eq!(copies(), before);
+}
+
+#[test]
 fn a_sort_by_patterns_stores_with_its_own_event_as_soon_as_events_are_on() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::main(), 2);

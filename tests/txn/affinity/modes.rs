@@ -222,3 +222,14 @@ fn a_watch_at_a_single_server_notices_a_script_that_selects_its_database() {
         operator.must_bulk("GET count", "11");
     }
 }
+
+#[test]
+fn a_script_that_selects_takes_no_lock_and_needs_no_further_databases() {
+    let shards = Shards::fixed_with(Flavor::main(), 1, &["--databases", "4"]);
+    let weft = Weft::start(&shards);
+    let mut client = weft.client();
+    for count in 1..=3 {
+        assert_eq!(eval(&mut client, "redis.call('SELECT', 3) return redis.call('INCR', KEYS[1])", &["count"], &[]), count.into());
+    }
+    assert_eq!(shards.servers()[0].calls("mset"), 0);
+}

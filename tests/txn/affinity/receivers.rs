@@ -64,3 +64,40 @@ fn a_script_that_drops_the_number_runs_once_where_its_key_is() {
     assert_eq!(eval(&mut weft.client(), script, &[&key], &[]), 1.into());
     assert_eq!(["incr", "restore"].map(|command| shards.servers()[1].calls(command)), [1, 0]);
 }
+
+#[test]
+fn a_script_counts_the_receivers_of_a_channel_that_each_run_names_anew() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let weft = Weft::start(&shards);
+    let [mut client, mut listener] = [weft.client(), weft.client()];
+    for count in [0, 1] {
+        for job in ["", "redis.call('SET', 'job:' .. id, 'new')"] {
+            // The loop outlasts the millisecond of the ID.
+            let script = format!(
+                "local id = redis.call('XADD', KEYS[1], '*', 'a', 1) for _ = 1, 300000 do end {job} \
+                 return {{ id, redis.call('PUBLISH', 'job:' .. id, 'new') }}"
+            );
+            let reply = eval(&mut client, &script, &["jobs"], &[]);
+            let Some([id, receivers]) = reply.items() else { panic!("{reply:?}") };
+            assert_eq!(*receivers, Reply::Integer(count));
+            let name = format!("job:{}", id.text().unwrap());
+            client.must_int(&["EXISTS", &name], (!job.is_empty()).into());
+            if count == 1 {
+                assert_eq!(listener.receive().items().unwrap()[2].text(), Some(name));
+            }
+        }
+        listener.call("PSUBSCRIBE job:*");
+    }
+    client.must_int("XLEN jobs", 4);
+}
+
+#[test]
+fn a_script_asks_for_subscribers_although_scripts_across_shards_are_rejected() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let weft = Weft::setup(&shards).set("transactions.multi_key", "reject").start();
+    let [mut client, mut listener] = [weft.client(), weft.client()];
+    listener.call("SUBSCRIBE news");
+    let script = "redis.call('INCR', table.concat({ KEYS[1], 'asked' })) return redis.call('PUBSUB', 'NUMSUB', 'news')[2]";
+    assert_eq!(eval(&mut client, script, &["{k}"], &[]), 1.into());
+    client.must_bulk("GET {k}asked", "1");
+}

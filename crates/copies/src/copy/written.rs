@@ -55,6 +55,8 @@ impl Change<'_> {
 #[derive(Default)]
 pub(crate) struct Replay {
     pub keys: BTreeSet<Name>,
+    /// The other keys whose time may end during the run or the commit.
+    pub expiring: BTreeSet<Name>,
     /// Each command has the index of the client's command that it stands for.
     pub commands: Vec<(usize, Routed, Outcome)>,
 }

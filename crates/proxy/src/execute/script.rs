@@ -31,13 +31,12 @@ use bytes::Bytes;
 use weft_copies::CrossShardCommand;
 use weft_redis::command;
 use weft_redis::resp::{Request, ServerError, error_reply, is_error};
-use weft_routing::route::{self, Place, Reach, Routed, Routing};
+use weft_routing::route::{self, Reach, Routed, Routing};
 use weft_routing::slot_map::SlotMap;
 use weft_scripts::plan::{CallWay, Occasion};
 use weft_scripts::sandbox::{self, Remedy};
 use weft_txn::chain::{ChainKind, Form};
-use weft_txn::hold::Hold;
-use weft_txn::{ExecError, internal_keys, single};
+use weft_txn::{ExecError, single};
 
 use self::call::{Outcome, Run, ScriptCall, Strayed};
 use self::chain::Chained;
@@ -88,7 +87,8 @@ impl Executor {
 
     /// Runs a call on copies although one participant has its keys. It may not need them.
     async fn begin_on_copies(&self, mut run: Run) -> Result<Bytes, ExecError> {
-        match self.compute(run.routed.clone().into()).await {
+        run.script.count_run();
+        match self.compute_if_quick(run.routed.clone().into()).await {
             Err(error) if may_work_in_place(&error) => run.occasion = Occasion::Retry,
             reply => return reply,
         }
@@ -101,25 +101,10 @@ impl Executor {
     }
 
     async fn call(&self, call: &ScriptCall) -> Result<Bytes, ExecError> {
-        let hold = if call.plan.selects { Some(Box::pin(self.hold_other_databases(&[call])).await?) } else { None };
-        let outcome = self.run_once(call).await;
-        if let Some(hold) = hold {
-            Box::pin(hold.release()).await;
-        }
-        match outcome? {
+        match self.run_once(call).await? {
             Outcome::Answered(answer) => Ok(answer.deliver(self).await),
             Outcome::Strayed(strayed) => Box::pin(self.run_again(strayed)).await,
         }
-    }
-
-    /// Holds the wildcard of each database of a single server that `calls` may select. Their guards check only that of their own, and a lock
-    /// may stand in for a client's watch in any other.
-    async fn hold_other_databases(&self, calls: &[&ScriptCall]) -> Result<Box<Hold>, ExecError> {
-        let place = calls[0].routed.place;
-        let others = (0..u32::from(self.databases)).filter(|db| calls.iter().all(|call| call.routed.place.db != *db));
-        let names = others.map(|db| (db, internal_keys::WILDCARD)).chain([(0, internal_keys::SELECTOR)]);
-        let keys = names.map(|(db, name)| (Place { db, ..place }, Bytes::from_static(name), true));
-        Ok(Box::new(Hold::of_keys(&self.services.engine.waits, keys).await?))
     }
 
     /// Runs a script that has `strayed` again, with what it turns out to need.
@@ -129,7 +114,7 @@ impl Executor {
         loop {
             let more = match &strayed.remedy {
                 Remedy::Key(key) if strayed.run.hidden < limit && !route::is_internal(key) => vec![key.clone()],
-                Remedy::Copies if limit > 0 => Vec::new(),
+                Remedy::Copies if limit > 0 || strayed.run.plan(self).counts_receivers => Vec::new(),
                 _ => return Ok(strayed.give_up(services).deliver(self).await),
             };
             let mut run = strayed.run;
@@ -219,7 +204,12 @@ impl Executor {
     async fn introduce(&self, call: &ScriptCall) -> Result<Option<Vec<Bytes>>, ExecError> {
         let engine = &self.services.engine;
         // Other proxies rely on a single server to have the client's own text, and EVAL leaves it there.
-        if !self.services.scripts.cache.is_sharded() && call.sandboxed.is_none() {
+        let is_left_to_server = !self.services.scripts.cache.is_sharded() && call.sandboxed.is_none();
+        if is_left_to_server && call.plan.selects {
+            // Only the guard looks into the other databases.
+            let load = Request::new(&[&b"SCRIPT"[..], b"LOAD", call.script.source().text()]);
+            engine.shards.one_shard(call.routed.place.shard, &load, 0, self.proto).await?;
+        } else if is_left_to_server {
             match self.pass_through(&call.link.commands()[0]).await {
                 Err(ExecError::Refused(_)) => {}
                 reply => return Ok(Some(vec![reply?])),
@@ -296,9 +286,12 @@ impl Executor {
 }
 
 /// Whether commands that got `error` on copies may be tried where their keys are. For example, the values are too large, or the shards
-/// take no locks. A script that a user has killed must not start again.
+/// take no locks. A script that a user has killed must not start again. One that leaves its database would only be undone there, which
+/// subscribers could hear.
 fn may_work_in_place(error: &ExecError) -> bool {
+    let refuses = |text: &str, command| text.contains(&error_reply::SCRIPT_COMMAND.replace("%s", command));
     match error {
+        ExecError::Rejected(text) if ABOUT_DATABASES.iter().any(|command| refuses(text, command)) => false,
         ExecError::Rejected(text) => memchr::memmem::find(text.as_bytes(), error_reply::SCRIPT_KILLED).is_none(),
         ExecError::Refused(_) => true,
         _ => false,
@@ -310,3 +303,6 @@ fn as_unknown(routed: Routed) -> Routed {
     let words: Vec<&[u8]> = [routed.request.arg(0), sandbox::NOBODY.as_bytes()].into_iter().chain(routed.request.args_from(2)).collect();
     Routed { request: Request::new(&words), ..routed }
 }
+
+/// No script can call these in front of several shards, apart from a COPY within its database.
+const ABOUT_DATABASES: [&str; 6] = ["copy", "flushall", "flushdb", "move", "select", "swapdb"];

@@ -44,7 +44,7 @@ impl CopiesPlan {
             only_sets: analysis.commands().is_some_and(|commands| commands.iter().all(is_set)),
             is_straight_line: analysis.is_straight_line(),
             may_stop_early: analysis.may_stop_early(),
-            counts_receivers: analysis.may_count_receivers(call.request),
+            counts_receivers: analysis.may_count_receivers(call.request) || script.spells_pubsub,
             ungrouped: None,
         };
         if Optimization::Proofs.is_allowed() {

@@ -8,6 +8,7 @@
 -- - `is_probe`: the call only shows that the script could run.
 -- - `may_end`: the chain may end behind this link. It does if the link takes over 10 ms, or its reply has over 256 KiB.
 --   A link that passes no baton shares the awaited one with later links, and deletes it after such a reply.
+-- - `wildcards`: the packed names of the locks that must be free in every database, if a script may select another one.
 -- - `entry`: the baton is a lasting one, and this field of the last key.
 -- If `holder` is true, the link is alone under a hold. The guard then has no keys, and `locks` packs the lock set, the holder and the locks.
 -- MONITOR hides calls that are spelt like these.
@@ -18,12 +19,12 @@ return (function(script)
   if #args == 0 then return end
   local fields = args[#args]
   args[#args] = nil
-  local token, _, locks, holder, awaited, passed, db, is_probe, may_end, entry
+  local token, _, locks, holder, awaited, passed, db, is_probe, may_end, wildcards, entry
   -- Unpacking costs nearly as much as a command, and a lone link needs no field while its participant has no lock. 0xc0 is a packed nil.
   if string.byte(fields, -1) == 0xc0 and call('eXISTS', keys[#keys]) == 0 then
     keys[#keys] = nil
   else
-    token, _, locks, holder, awaited, passed, db, is_probe, may_end, entry = cmsgpack.unpack(fields)
+    token, _, locks, holder, awaited, passed, db, is_probe, may_end, wildcards, entry = cmsgpack.unpack(fields)
   end
   if holder ~= nil then
     if holder == true then
@@ -49,6 +50,16 @@ return (function(script)
       end
     end
     keys[#keys] = nil
+  end
+  if wildcards then
+    -- INFO lists the databases that have keys.
+    local keyspace, is_locked = call('iNFO', 'keyspace'), false
+    for other in string.gmatch(type(keyspace) == 'string' and keyspace or '', 'db(%d+):') do
+      call('sELECT', other)
+      is_locked = is_locked or call('eXISTS', cmsgpack.unpack(wildcards)) ~= 0
+    end
+    call('sELECT', db)
+    if is_locked then return { ok = token } end
   end
   if is_probe then return call('sET', baton, passed) end
 

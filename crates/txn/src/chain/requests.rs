@@ -5,6 +5,7 @@ use weft_redis::resp::Request;
 
 use super::{CLIENT_MARK, ChainKind, ChainTerms, Form, Guarded};
 use crate::protocol::fields::Fields;
+use crate::protocol::internal_keys::WILDCARD;
 use crate::protocol::{Participant, internal_keys, migration_guard};
 
 pub(super) struct Requests<'a> {
@@ -105,7 +106,7 @@ impl<'a> Requests<'a> {
     /// Adds the `fields` that `guard.lua` needs for the next call, and returns its keys. A lone call pays for no baton.
     fn instruct_guard(&mut self, fields: &mut Fields, locks: &[Bytes], action: Action) -> Vec<Bytes> {
         let holder = self.terms.kind.holder();
-        let is_lone = holder.is_none() && self.baton.is_none() && action == Action::Run;
+        let is_lone = holder.is_none() && self.baton.is_none() && action == Action::Run && !self.terms.selects;
         if is_lone && locks.is_empty() {
             return Vec::new();
         }
@@ -135,9 +136,20 @@ impl<'a> Requests<'a> {
         }
         fields.flag(action == Action::Probe);
         fields.flag(action == Action::RunAndPass && self.terms.kind != ChainKind::Transaction);
+        fields.packed(&self.wildcard_locks());
         let Some(handover) = self.terms.kind.handover() else { return vec![lock_set, internal_keys::baton(&self.participant)] };
         fields.text(handover.tid.name().as_bytes());
         vec![lock_set, internal_keys::holds(&self.participant)]
+    }
+
+    /// The locks that must be free in every database.
+    fn wildcard_locks(&self) -> Fields {
+        let mut names = Fields::with_capacity(0);
+        if self.terms.selects {
+            names.text(&internal_keys::exclusive_lock(&self.participant, WILDCARD));
+            names.text(&internal_keys::shared_lock(&self.participant, WILDCARD));
+        }
+        names
     }
 
     /// The value that the latest call gives the baton.

@@ -18,7 +18,7 @@ impl Default for Fields {
 }
 
 impl Fields {
-    pub(super) fn with_capacity(bytes: usize) -> Self {
+    pub(crate) fn with_capacity(bytes: usize) -> Self {
         Self(Vec::with_capacity(bytes))
     }
 

@@ -16,10 +16,6 @@ pub const PREFIX: &[u8] = b"__weft:";
 /// to its keys there. So a script that may write others needs the wildcard exclusively, and an EXEC with a watch or a condition shares it.
 pub const WILDCARD: &[u8] = b"__weft:a";
 
-/// A name in database 0 that is only locked. A script that holds the wildcards of other databases holds it too. Otherwise two such scripts
-/// could each wait for the wildcard of its own database.
-pub const SELECTOR: &[u8] = b"__weft:d";
-
 /// The prefix of each kind, after the tag.
 pub(super) const EXCLUSIVE: &[u8] = b"x:";
 pub(crate) const SHARED: &[u8] = b"s:";

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use weft_copies::notes::Message;
-use weft_copies::{CrossShardCommand, Lacking, Mode, ScriptOnCopies, Search, share_keys};
+use weft_copies::{CrossShardCommand, Mode, ScriptOnCopies, Search, share_keys};
 use weft_metrics::Limit;
 use weft_redis::resp::{Proto, error_reply};
 use weft_routing::route;
@@ -37,7 +37,18 @@ pub(super) type Computed = Result<(Executed, Notes), ExecError>;
 impl Executor {
     /// Runs one `command` on copies.
     pub(crate) async fn compute(&self, command: CrossShardCommand) -> Result<Bytes, ExecError> {
-        match self.services.compute(Search::default(), vec![command], &mut None, self).await? {
+        self.compute_by(Search::default(), command).await
+    }
+
+    /// The same for a script that could as well run in place. It gives up if it finds many keys, and all are in the groups of its own.
+    pub(crate) async fn compute_if_quick(&self, command: CrossShardCommand) -> Result<Bytes, ExecError> {
+        let mut search = Search::default();
+        search.is_optional = command.has_groups(self.services.upstreams.map().affinity());
+        self.compute_by(search, command).await
+    }
+
+    async fn compute_by(&self, search: Search, command: CrossShardCommand) -> Result<Bytes, ExecError> {
+        match self.services.compute(search, vec![command], &mut None, self).await? {
             Executed::Replies(mut replies) => replies.pop().ok_or(ExecError::Unreachable),
             // Nothing is watched.
             Executed::WatchBroken => Err(ExecError::LockWait),
@@ -196,12 +207,22 @@ impl Services {
             if let Err(error) = Box::pin(self.give_all(search, commands)).await {
                 break Some(Err(error));
             }
+            if search.is_optional && has_found_keys && self.has_many_keys_of_groups(&commands[0], runs) {
+                break Some(Err(ExecError::Rejected(error_reply::undeclared_limit(OPTIONAL_KEYS_MAX))));
+            }
             if search.may_group() && has_found_keys && !search.try_latch(commands).await {
                 break None;
             }
         };
         Box::pin(search.release()).await;
         computed
+    }
+
+    /// Whether `command` has found so many keys in these `runs`, and no foreign one, that it should rather run in place.
+    fn has_many_keys_of_groups(&self, command: &CrossShardCommand, runs: u32) -> bool {
+        let is_slow = runs > OPTIONAL_RUNS_MAX || command.hidden > OPTIONAL_KEYS_MAX;
+        let needs_copies = command.plan().is_some_and(|plan| plan.counts_receivers);
+        is_slow && !needs_copies && command.count_foreign_keys(self.upstreams.map().affinity()) == 0
     }
 
     /// Records how `commands` have fared: for the counters, for WAIT, and for the next calls of their scripts.
@@ -287,21 +308,24 @@ impl Services {
     /// Gives `commands` what the last run of `search` has lacked.
     async fn give_all(&self, search: &mut Search, commands: &mut [CrossShardCommand]) -> Result<(), ExecError> {
         // Subscribers are counted under the locks of all keys. So a client that subscribes and then reads a key is counted, or sees the write.
-        let lacks_keys = search.lacking.iter().any(|(_, lacking)| !lacking.keys.is_empty());
-        if lacks_keys {
+        // A script that finds new keys in each run may name them after a new ID, which no other client knows yet.
+        let counts_later = search.runs <= RUNS_BEFORE_COUNTING && search.lacking.iter().any(|(_, lacking)| !lacking.keys.is_empty());
+        search.has_guessed_views = !counts_later;
+        if counts_later {
             for command in commands.iter_mut() {
                 command.views.retain(|(name, _)| !is_about_subscribers(name));
             }
         }
         for (at, mut lacking) in std::mem::take(&mut search.lacking) {
             let command = commands.get_mut(at).ok_or(ExecError::Unreachable)?;
-            lacking.views.retain(|name| !lacks_keys || !is_about_subscribers(name));
+            lacking.views.retain(|name| !counts_later || !is_about_subscribers(name));
             // A view of keys takes long, and may wait for transactions. Only a script that goes on asking keeps its locks meanwhile.
             let has_listed = command.views.iter().any(|(name, _)| !is_about_subscribers(name));
             if !has_listed && lacking.views.iter().any(|name| !is_about_subscribers(name)) {
                 search.release().await;
             }
-            self.give(command, lacking, search.undeclared_max).await?;
+            self.give_keys(command, &lacking.keys, search.undeclared_max)?;
+            search.has_guessed_views &= self.give_views(command, lacking.views).await?;
         }
         let map = self.upstreams.map();
         let max = self.undeclared_keys_max();
@@ -311,17 +335,13 @@ impl Services {
         Ok(())
     }
 
-    /// Gives a script the keys and answers that it is `lacking`, unless it would have more than `max` hidden keys then.
-    async fn give(&self, command: &mut CrossShardCommand, lacking: Lacking, max: usize) -> Result<(), ExecError> {
-        if command.hidden + lacking.keys.len() > max {
+    /// Gives a script the `keys` that it lacks, unless it would have more than `max` hidden keys then.
+    fn give_keys(&self, command: &mut CrossShardCommand, keys: &[Bytes], max: usize) -> Result<(), ExecError> {
+        if command.hidden + keys.len() > max {
             return Err(too_many_keys(max));
         }
-        command.add_hidden_keys(&lacking.keys, &self.upstreams.map())?;
-        self.tracker.remember_given(&lacking.keys);
-        for name in lacking.views {
-            let view = self.view(command.db, &name).await?;
-            command.views.push((name, view.into()));
-        }
+        command.add_hidden_keys(keys, &self.upstreams.map())?;
+        self.tracker.remember_given(keys);
         Ok(())
     }
 
@@ -338,6 +358,13 @@ fn too_many_keys(max: usize) -> ExecError {
     Limit::UndeclaredKeys.log();
     ExecError::Rejected(error_reply::undeclared_limit(max))
 }
+
+/// A script that could run in place stays on copies for so many runs and keys of its groups.
+const OPTIONAL_RUNS_MAX: u32 = 8;
+const OPTIONAL_KEYS_MAX: usize = 64;
+
+/// After so many runs, subscribers are counted although a script still lacks keys.
+const RUNS_BEFORE_COUNTING: u64 = 8;
 
 /// How many keys of their groups the scripts of a transaction may use, however few undeclared keys the setting allows.
 const GROUP_KEYS_MAX: usize = 100_000;

@@ -107,12 +107,12 @@ impl Run {
 }
 
 impl ScriptCall {
-    /// A call that can share a chain with other requests. `None` if it has no keys, needs copies or another database, or has a
-    /// text that this process does not know.
+    /// A call that can share a chain with other requests. `None` if it has no keys, needs copies, or has a text that
+    /// this process does not know.
     pub(crate) fn new(executor: &Executor, routed: &Routed) -> Option<Self> {
         let run = Run::of_known(&executor.services, routed, Occasion::Pipeline)?;
         let plan = run.plan(executor);
-        if routed.keys.is_empty() || plan.selects || !matches!(plan.way, CallWay::Guarded | CallWay::Sandboxed) {
+        if routed.keys.is_empty() || !matches!(plan.way, CallWay::Guarded | CallWay::Sandboxed) {
             return None;
         }
         Self::of(executor, run, plan).ok()
@@ -159,7 +159,7 @@ impl ScriptCall {
         self.sandboxed.as_ref().is_some_and(|(_, form)| form.is_runner)
     }
 
-    /// Whether it could as well run on copies, in a group of its pipeline. A SET would notify subscribers of a `restore` there.
+    /// Whether it could as well run on copies, in a group of its pipeline. While shards send key events, a group may have to be divided again.
     pub(crate) fn may_join_group(&self, services: &Services) -> bool {
         self.plan.may_join_group(&self.script, &self.routed) && !services.engine.shards.abilities().may_notify
     }

@@ -127,7 +127,8 @@ impl Executor {
         let shard = first.place.shard;
         // Scripts without keys are often those of an operator, which run for long.
         let needs_own_conn = first.keys.is_empty() || running.is_long_at(shard, self.begun);
-        let terms = ChainTerms { kind, proto: self.proto, form, needs_own_conn };
+        let selects = chain.iter().filter_map(Chained::call).any(|call| call.plan.selects);
+        let terms = ChainTerms { kind, proto: self.proto, form, needs_own_conn, selects };
         let _running = chain.iter().find_map(Chained::call).map(|call| call.begin_running(running));
         let sent = Instant::now();
         let mut all = chain::advance(&services.engine.waits, &links, terms).await?;

@@ -91,16 +91,8 @@ impl Executor {
                 executed => return executed,
             }
         }
-        let unbounded = Vec::from_iter(members.iter().filter_map(Member::call).filter(|call| call.plan.reach == Reach::All));
-        // With a watch or a condition, the transaction would wait for that hold itself.
-        let selects = exec.is_unconditional() && unbounded.iter().any(|call| call.plan.selects);
-        let hold = if selects { Some(Box::pin(self.hold_other_databases(&unbounded)).await?) } else { None };
         let begun = Instant::now();
-        let executed = services.blocking.writing(&mut commands, async |_| self.exec_members(&mut members, exec).await).await;
-        if let Some(hold) = hold {
-            Box::pin(hold.release()).await;
-        }
-        match executed? {
+        match services.blocking.writing(&mut commands, async |_| self.exec_members(&mut members, exec).await).await? {
             Executed::Replies(replies) => Ok(Executed::Replies(self.read_members(&members, &replies, begun, may_start_again).await?)),
             Executed::WatchBroken => Ok(Executed::WatchBroken),
         }

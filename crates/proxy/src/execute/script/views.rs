@@ -6,7 +6,7 @@
 //! PUBSUB, and a PUBLISH whose reply the script uses, get their answers in the same way. Those are about the subscribers of all wefts.
 
 use bytes::Bytes;
-use weft_copies::room;
+use weft_copies::{CrossShardCommand, room};
 use weft_redis::command;
 use weft_redis::resp::{Proto, Request, Value};
 use weft_routing::plan::Pending;
@@ -18,9 +18,29 @@ use super::scan::number;
 use crate::execute::Services;
 
 impl Services {
+    /// Gives a script the views with these `names`, which its last run has lacked. Returns whether that run has guessed all of them right.
+    pub(crate) async fn give_views(&self, command: &mut CrossShardCommand, names: Vec<Bytes>) -> Result<bool, ExecError> {
+        let known = command.views.len();
+        let mut are_guessed = true;
+        for name in names {
+            let view = self.view(command.db, &name).await?;
+            match name_of_guess(&name) {
+                Some(guess_name) => {
+                    let guess = command.views[..known].iter().rfind(|(name, _)| *name == guess_name);
+                    let guessed = guess.and_then(|(_, guess)| guess.last()).map_or(&b"0"[..], |count| count);
+                    are_guessed &= view.last().is_some_and(|count| count == guessed);
+                    command.views.push((guess_name, view.clone().into()));
+                }
+                None => are_guessed = false,
+            }
+            command.views.push((name, view.into()));
+        }
+        Ok(are_guessed)
+    }
+
     /// The answer to the question `name` about database `db`. The sandbox puts a command, a type and a pattern into `name`. The command of
     /// a SCAN also has its cursor, its count and its round.
-    pub(crate) async fn view(&self, db: u32, name: &[u8]) -> Result<Vec<Bytes>, ExecError> {
+    async fn view(&self, db: u32, name: &[u8]) -> Result<Vec<Bytes>, ExecError> {
         let words: Vec<&[u8]> = name.splitn(3, |byte| *byte == b' ').collect();
         let [command, kind, pattern] = words[..] else { return Err(ExecError::Unreachable) };
         if is_about_subscribers(name) {
@@ -93,6 +113,12 @@ impl Services {
 /// Whether the question `name` is about subscribers, and not about keys.
 pub(crate) fn is_about_subscribers(name: &[u8]) -> bool {
     name.starts_with(b"pubsub ")
+}
+
+/// If the view `name` ends with a count of subscribers: the name of the view that `subscribers.lua` takes when it lacks such a one.
+fn name_of_guess(name: &Bytes) -> Option<Bytes> {
+    let command = name.strip_prefix(b"pubsub ")?.split(|byte| *byte == b' ').next()?;
+    (!command.ends_with(b"channels")).then(|| name.slice(.."pubsub ".len() + command.len()))
 }
 
 /// Those of `names`, an array from `shard`, that clients may see.

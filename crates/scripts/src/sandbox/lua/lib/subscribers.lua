@@ -1,5 +1,6 @@
 -- PUBSUB and the reply to PUBLISH in a run on copies. No server knows the subscribers of all wefts, so weft supplies a view of them
--- (`proxy/execute/script/views.rs`). Without it, the run goes on as if there were none. `state` is that of `scope/copies.lua`.
+-- (`proxy/execute/script/views.rs`). Without it, the run guesses that there are as many as at the last
+-- channel that weft has counted, or none. `state` is that of `scope/copies.lua`.
 local argument, notes = require('argument'), require('notes')
 local subscribers = {}
 
@@ -13,7 +14,7 @@ function subscribers.open(run, state, doubt)
       doubt()
       notes.add(run, 'view', name, '')
     end
-    return state.lists[name] or {}
+    return state.lists[name] or state.lists['pubsub ' .. command] or {}
   end
 
   return function(name, args, n)
