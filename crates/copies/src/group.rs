@@ -80,7 +80,8 @@ pub(crate) async fn unless_outage<T>(
 /// Ends the computation of a group if the run `worked` lacks the replies of some of its scripts. `search` then names them.
 pub(crate) fn refuse_unfinished(search: &mut Search, worked: &Worked) -> Result<(), ExecError> {
     search.unfit = worked.notes.iter().filter(|(_, notes)| notes.was_stopped).map(|(index, _)| *index).collect();
-    if worked.notes.values().any(|notes| notes.was_skipped) {
+    search.skipped = worked.notes.iter().filter(|(_, notes)| notes.was_skipped).map(|(index, _)| *index).collect();
+    if !search.skipped.is_empty() {
         return Err(refuse_excess(search, Ungrouped::Heavy));
     }
     if search.unfit.is_empty() { Ok(()) } else { Err(end_of_group()) }

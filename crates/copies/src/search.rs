@@ -64,6 +64,8 @@ pub struct Search {
     pub(super) has_expiring_copies: bool,
     /// After an error of a group: the index of each script that has to leave it, because it is slow.
     pub unfit: Vec<usize>,
+    /// After an error of a group: the index of each script that its last run has not begun.
+    pub skipped: Vec<usize>,
     /// After an error of a group: why it has too many calls.
     pub excess: Option<Ungrouped>,
     /// How many scripts have written in the last run.

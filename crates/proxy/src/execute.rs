@@ -51,6 +51,7 @@ use crate::tracking::tracker::Tracker;
 /// Runs commands with keys for one client, and returns their replies.
 pub(crate) struct Executor {
     pub(crate) services: Rc<Services>,
+    pub(crate) client_id: u64,
     pub(crate) db: u32,
     /// How many databases the shards have.
     pub(crate) databases: u16,

@@ -390,7 +390,7 @@ fn a_slow_or_large_call_leaves_its_group_and_fails_no_other() {
 }
 
 #[test]
-fn a_group_in_which_every_tenth_call_is_slow_runs_twice_and_then_its_calls_run_alone() {
+fn a_group_in_which_every_tenth_call_is_slow_runs_only_twice() {
     const COUNT: &str = "redis.call('GETBIT', KEYS[2], 0) redis.call('INCR', KEYS[2]) local count = redis.call('INCR', KEYS[1]) \
         if count % 10 == 1 then for _ = 1, 1000000 do end end return count";
     // With the larger crowd, other groups wait for the latch while the first one runs in parts.
@@ -400,9 +400,8 @@ fn a_group_in_which_every_tenth_call_is_slow_runs_twice_and_then_its_calls_run_a
         let replies = sale.all_at_once(&mut requests);
         assert_eq!(BTreeSet::from_iter(replies.iter().map(number)), (6..6 + buyers as i64).collect());
         let runs: usize = sale.shards.servers().iter().map(|server| server.calls("getbit")).sum();
-        // Two groups of up to 64 calls fail. A third may have taken the latch before the second has reported that.
-        assert!(runs <= buyers + 3 * buyers.min(64), "{runs} runs of {buyers} calls");
-        assert_eq!(sale.usage(COUNT, "ungrouped-reason"), "its calls take too long".into());
+        // The first part of each group runs a third time, which shows that the positions decide.
+        assert!(runs <= 2 * buyers + buyers / 4, "{runs} runs of {buyers} calls");
         assert_eq!(sale.usage(COUNT, "runs"), Reply::Integer(runs as i64));
         must_have_no_locks(&sale.shards);
     }
@@ -433,17 +432,33 @@ fn a_pipeline_of_slow_calls_does_not_soon_try_a_group_again() {
 }
 
 #[test]
-fn a_client_that_is_always_slow_keeps_no_other_out_of_groups() {
+fn a_client_whose_call_was_slow_wastes_no_run_of_the_next_group() {
     const SPIN: &str = "for _ = 1, tonumber(ARGV[1]) do end redis.call('INCR', KEYS[2]) return redis.call('DECR', KEYS[1])";
     let sale = Sale::start(Mode::Static, 100);
     let steps = |buyer: usize| if buyer == 3 { "1000000" } else { "10" };
     let mut requests = Vec::from_iter((0..10).map(|buyer| (sale.client(), sale.call(SPIN, buyer, &[steps(buyer)]))));
-    for left in [90, 80, 70] {
-        let groups = sale.groups();
-        let replies = sale.all_at_once(&mut requests);
-        assert_eq!(BTreeSet::from_iter(replies.iter().map(number)), (left..left + 10).collect());
-        assert!(sale.groups() > groups);
+    sale.all_at_once(&mut requests);
+    let (groups, runs) = (sale.groups(), number(&sale.usage(SPIN, "runs")));
+    let replies = sale.all_at_once(&mut requests);
+    assert_eq!(BTreeSet::from_iter(replies.iter().map(number)), (80..90).collect());
+    assert_eq!(sale.usage(SPIN, "runs"), Reply::Integer(runs + 10));
+    assert!(sale.groups() > groups);
+}
+
+#[test]
+fn slow_calls_of_clients_that_connect_for_each_call_soon_stop_wasting_runs() {
+    const SPIN: &str = "for _ = 1, tonumber(ARGV[1]) do end redis.call('INCR', KEYS[2]) return redis.call('DECR', KEYS[1])";
+    let sale = Sale::start(Mode::Static, 1000);
+    let steps = |buyer: usize| if buyer % 3 == 1 { "100000" } else { "10" };
+    let mut runs = Vec::new();
+    for _ in 0..5 {
+        let mut requests = Vec::from_iter((0..30).map(|buyer| (sale.client(), sale.call(SPIN, buyer, &[steps(buyer)]))));
+        sale.all_at_once(&mut requests);
+        runs.push(number(&sale.usage(SPIN, "runs")));
     }
+    assert_eq!(runs[4] - runs[0], 4 * 30, "{runs:?}");
+    assert_eq!(sale.usage(SPIN, "ungrouped-reason"), "its calls take too long".into());
+    sale.client().must_bulk(&["GET", &sale.stock], "850");
 }
 
 #[test]

@@ -5,9 +5,11 @@
 //!
 //! | After | what follows |
 //! |---|---|
-//! | two groups in a row that had slow calls | the next [`CALLS_BARRED`] calls run alone |
+//! | a call that had to leave its group | the next calls of its client run alone, so that other clients keep their groups |
+//! | more such calls than the shared commits have paid for, as from clients that connect for each call | all run alone, until the waste has drained |
 //! | a group that had too many calls | groups have room for half that number fewer, and regain one place with [`CALLS_PER_PLACE`] calls |
 
+use foldhash::HashMap;
 use weft_scripts::plan::Ungrouped;
 
 /// The most calls in a group.
@@ -15,11 +17,12 @@ pub(crate) const CALLS_MAX: usize = 64;
 
 /// The back-off of one script.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct GroupBackoff {
-    /// Its last group has failed because of slow calls.
-    was_slow: bool,
-    /// How many more calls run alone because of slow ones.
-    barred: usize,
+pub(super) struct GroupBackoff {
+    /// For each client whose call had to leave, how many more of its calls run alone.
+    slow_clients: HashMap<u64, u32>,
+    /// A leaky bucket. Each call that leaves adds [`SLOW_CALL_WASTE`]. Each call takes one, and each commit that a group has saved takes
+    /// [`COMMIT_SAVING`].
+    waste: u32,
     /// How many calls have to end until groups have their full size again.
     debt: usize,
     /// Why the last group has failed.
@@ -27,45 +30,70 @@ pub(crate) struct GroupBackoff {
 }
 
 impl GroupBackoff {
-    /// Why the next call has to run alone. `None` if it may join a group.
-    pub(crate) fn obstacle(&self) -> Option<Ungrouped> {
-        self.reason.filter(|_| self.calls_max() == 1)
+    /// Why the next call of `client` has to run alone. `None` if it may join a group.
+    pub(super) fn obstacle(&self, client: u64) -> Option<Ungrouped> {
+        let is_barred = self.waste > WASTE_ALLOWED || self.slow_clients.contains_key(&client) || self.calls_max() == 1;
+        self.reason.filter(|_| is_barred)
     }
 
     /// The size of a group that a call may still join.
-    pub(crate) fn calls_max(&self) -> usize {
-        if self.barred > 0 { 1 } else { CALLS_MAX - self.debt.div_ceil(CALLS_PER_PLACE) }
+    pub(super) fn calls_max(&self) -> usize {
+        CALLS_MAX - self.debt.div_ceil(CALLS_PER_PLACE)
     }
 
-    /// Notes that slow calls had to leave their group.
-    pub(crate) fn note_slow_group(&mut self) {
-        self.reason = Some(Ungrouped::Slow);
-        if self.was_slow {
-            self.barred = CALLS_BARRED;
+    /// Counts a call of `client`, whether or not it joins a group.
+    pub(super) fn note_call(&mut self, client: u64) {
+        self.waste = self.waste.saturating_sub(1);
+        let Some(left) = self.slow_clients.get_mut(&client) else { return };
+        *left -= 1;
+        if *left == 0 {
+            self.slow_clients.remove(&client);
         }
-        self.was_slow = true;
     }
 
-    /// Notes that a group has committed.
-    pub(crate) fn note_success(&mut self) {
-        self.was_slow = false;
+    /// Notes that a call had to leave its group for this `reason`. The next calls of its `client` run alone.
+    pub(super) fn note_unfit(&mut self, client: Option<u64>, reason: Ungrouped) {
+        self.reason = Some(reason);
+        self.waste = (self.waste + SLOW_CALL_WASTE).min(WASTE_CAP);
+        let Some(client) = client else { return };
+        // This also drops the entries of clients that have left.
+        if self.slow_clients.len() >= SLOW_CLIENTS_MAX {
+            self.slow_clients.clear();
+        }
+        self.slow_clients.insert(client, SLOW_CLIENT_CALLS);
+    }
+
+    /// Notes that a group has saved so many `commits`.
+    pub(super) fn note_saving(&mut self, commits: u32) {
+        self.waste = self.waste.saturating_sub(commits * COMMIT_SAVING);
     }
 
     /// Notes that a group with so many `calls` of the script had too many, for this `reason`.
-    pub(crate) fn note_excess(&mut self, calls: usize, reason: Ungrouped) {
+    pub(super) fn note_excess(&mut self, calls: usize, reason: Ungrouped) {
         self.reason = Some(reason);
         self.debt = (self.debt + calls * CALLS_PER_PLACE / 2).min((CALLS_MAX - 1) * CALLS_PER_PLACE);
     }
 
     /// Notes that a call has ended, in a group or alone.
     pub(super) fn note_end(&mut self) {
-        self.barred = self.barred.saturating_sub(1);
         self.debt = self.debt.saturating_sub(1);
     }
 }
 
-/// If all groups have slow calls, one full group is wasted among so many calls.
-const CALLS_BARRED: usize = 1024;
+/// If groups save nothing, one slow call among so many gets into one.
+const SLOW_CALL_WASTE: u32 = 256;
+
+/// So 16 saved commits pay for one slow call and the run that it wastes.
+const COMMIT_SAVING: u32 = SLOW_CALL_WASTE / 16;
+
+/// A slow call or two at the start of a burst must not take the groups from the clients that come behind them.
+const WASTE_ALLOWED: u32 = 2 * SLOW_CALL_WASTE;
+
+/// More than a full group can save, so a crowd with many slow calls does not pay its way back at once.
+const WASTE_CAP: u32 = 8 * SLOW_CALL_WASTE;
+
+const SLOW_CLIENT_CALLS: u32 = 64;
+const SLOW_CLIENTS_MAX: usize = 256;
 
 /// If not even two calls fit into a group, one run is wasted among so many calls.
 const CALLS_PER_PLACE: usize = 16;
@@ -81,23 +109,50 @@ mod tests {
             backoff.note_excess(backoff.calls_max(), Ungrouped::Heavy);
             assert_eq!(backoff.calls_max(), size);
         }
-        assert_eq!(backoff.obstacle(), Some(Ungrouped::Heavy));
+        assert_eq!(backoff.obstacle(1), Some(Ungrouped::Heavy));
         (0..CALLS_PER_PLACE).for_each(|_| backoff.note_end());
-        assert_eq!((backoff.calls_max(), backoff.obstacle()), (2, None));
+        assert_eq!((backoff.calls_max(), backoff.obstacle(1)), (2, None));
     }
 
     #[test]
-    fn only_a_second_slow_group_in_a_row_bars_the_script_for_a_while() {
+    fn a_client_that_is_always_slow_keeps_no_other_out_of_groups() {
         let mut backoff = GroupBackoff::default();
-        backoff.note_slow_group();
-        backoff.note_success();
-        backoff.note_slow_group();
-        assert_eq!((backoff.calls_max(), backoff.obstacle()), (CALLS_MAX, None));
-        backoff.note_slow_group();
-        for _ in 0..CALLS_BARRED {
-            assert_eq!(backoff.obstacle(), Some(Ungrouped::Slow));
-            backoff.note_end();
+        for _ in 0..100 {
+            backoff.note_unfit(Some(1), Ungrouped::Slow);
+            for _ in 0..SLOW_CLIENT_CALLS {
+                assert_eq!([1, 2].map(|client| backoff.obstacle(client)), [Some(Ungrouped::Slow), None]);
+                backoff.note_call(1);
+                backoff.note_saving(1);
+            }
+            assert_eq!(backoff.obstacle(1), None);
         }
-        assert_eq!((backoff.calls_max(), backoff.obstacle()), (CALLS_MAX, None));
+    }
+
+    #[test]
+    fn saved_commits_pay_for_a_few_slow_calls_but_not_for_many() {
+        for (slow, obstacle) in [(3, None), (12, Some(Ungrouped::Slow))] {
+            let mut backoff = GroupBackoff::default();
+            for _ in 0..10 {
+                (0..slow).for_each(|_| backoff.note_unfit(None, Ungrouped::Slow));
+                backoff.note_saving(63 - slow);
+                assert_eq!(backoff.obstacle(1), obstacle);
+            }
+        }
+    }
+
+    #[test]
+    fn slow_calls_of_new_clients_waste_runs_only_at_the_allowed_rate() {
+        let mut backoff = GroupBackoff::default();
+        let mut wasted = 0;
+        for client in 0..1000 * u64::from(SLOW_CALL_WASTE) {
+            let joins = backoff.obstacle(client).is_none();
+            backoff.note_call(client);
+            if joins {
+                backoff.note_unfit(Some(client), Ungrouped::Slow);
+                wasted += 1;
+            }
+        }
+        assert!((1000..=1003).contains(&wasted), "{wasted}");
+        assert!(backoff.slow_clients.len() <= SLOW_CLIENTS_MAX);
     }
 }

@@ -15,7 +15,7 @@ use weft_redis::resp::{ReplyWriter, Request};
 use weft_routing::slot_map::Mode;
 use weft_scripts::plan::{CallPlan, Ungrouped};
 
-use super::group_backoff::GroupBackoff;
+use super::group_backoff::{CALLS_MAX, GroupBackoff};
 use crate::clients::call::script_name as name;
 
 /// The usage of scripts by their digest, and of functions by their name.
@@ -66,20 +66,47 @@ impl Usages {
         }
     }
 
-    /// Notes the `obstacle` that keeps the call `request` out of groups.
-    pub(crate) fn note_ungrouped(&self, request: &Request, obstacle: Ungrouped) {
-        self.update(&name(request), |usage| usage.ungrouped = Some(obstacle));
+    /// Notes the `obstacle` that keeps the call `request` of `client` out of groups. Returns it, or else one that earlier calls have shown.
+    pub(crate) fn note_obstacle(&self, request: &Request, client: u64, mut obstacle: Option<Ungrouped>) -> Option<Ungrouped> {
+        self.update(&name(request), |usage| {
+            obstacle = obstacle.or(usage.backoff.obstacle(client));
+            usage.backoff.note_call(client);
+            usage.ungrouped = obstacle.or(usage.ungrouped);
+        });
+        obstacle
     }
 
-    /// The back-off of the script of `request`.
-    pub(crate) fn backoff(&self, request: &Request) -> GroupBackoff {
+    /// Notes that the call `request` had to leave its group for this `reason`. The next calls of its `client` run alone.
+    pub(crate) fn note_unfit(&self, request: &Request, client: Option<u64>, reason: Ungrouped) {
+        self.update(&name(request), |usage| {
+            usage.backoff.note_unfit(client, reason);
+            usage.ungrouped = Some(reason);
+        });
+    }
+
+    /// Notes that a group with so many `calls` of the script of `request` had too many, for this `reason`.
+    pub(crate) fn note_excess(&self, request: &Request, calls: usize, reason: Ungrouped) {
+        self.update(&name(request), |usage| {
+            usage.backoff.note_excess(calls, reason);
+            usage.ungrouped = Some(reason);
+        });
+    }
+
+    /// The size of a group that the call `request` may still join.
+    pub(crate) fn group_calls_max(&self, request: &Request) -> usize {
         let name = name(request);
-        self.lock().get(&name[..]).map(|usage| usage.backoff.clone()).unwrap_or_default()
+        self.lock().get(&name[..]).map_or(CALLS_MAX, |usage| usage.backoff.calls_max())
     }
 
-    /// Tells the back-off of the script of `request` how a group has fared.
-    pub(crate) fn note_group(&self, request: &Request, note: impl FnOnce(&mut GroupBackoff)) {
-        self.update(&name(request), |usage| note(&mut usage.backoff));
+    /// Notes that so many calls of the script of `request` have shared the commit of an earlier call.
+    pub(crate) fn note_saving(&self, request: &Request, calls: u32) {
+        self.update(&name(request), |usage| usage.backoff.note_saving(calls));
+    }
+
+    /// Whether earlier calls keep the call `request` of `client` out of groups.
+    pub(crate) fn is_barred(&self, request: &Request, client: u64) -> bool {
+        let name = name(request);
+        self.lock().get(&name[..]).is_some_and(|usage| usage.backoff.obstacle(client).is_some())
     }
 
     /// Notes a call that `search` has computed on copies.

@@ -148,6 +148,7 @@ impl Client {
     pub(super) fn executor(&self) -> Executor {
         Executor {
             services: Rc::clone(&self.context.services),
+            client_id: self.state.id(),
             databases: self.context.commands.settings.databases.get().count(),
             db: self.db(),
             proto: self.proto(),

@@ -9,6 +9,7 @@
 //! |---|---|
 //! | that another latch of a member is taken | that member waits for it in another group, and in the end for all of its latches |
 //! | that members are unfit, such as slow scripts | they run alone, and the others try again |
+//! | the same in a later try | the order decides which are unfit, so those at all such positions run alone between the others, and no other request comes between the parts |
 //! | that it has no room for all members any more | the later ones follow as a part of their own |
 //! | that its members take too much together, that one owner keeps a lock for long, or any other error with nothing applied | it tries again in four parts, down to single members |
 //! | an unhealthy shard | each member goes on alone |
@@ -16,6 +17,7 @@
 //! A member that is alone runs in its own task, with its own limits, and gets its own error.
 
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -79,6 +81,8 @@ struct Queued<W> {
     places: Vec<Place>,
     /// It joins no further group if one of its latches is taken.
     is_last_join: bool,
+    /// An earlier try has found the member at its position unfit.
+    is_suspect: bool,
 }
 
 /// What a group tells a member.
@@ -135,7 +139,7 @@ impl<W: HeldWork> HoldGroups<W> {
             let key = GroupKey { awaited: Awaited::Latch(taken), places: databases(places.clone()), proto };
             let is_last_join = join == JOINS_MAX;
             let candidate = Candidate {
-                work: Queued { work: Rc::clone(work), places: places.clone().copied().collect(), is_last_join },
+                work: Queued { work: Rc::clone(work), places: places.clone().copied().collect(), is_last_join, is_suspect: false },
                 wanted: wanted.clone(),
                 deadline,
                 timer: Some(waits.time_latch(&batches[..], taken)),
@@ -168,19 +172,32 @@ impl<W: HeldWork> HoldGroups<W> {
         let blocked = Vec::from_iter(members.extract_if(.., is_blocked));
         add_latches(&mut members, &mut latched);
         let mut parts = VecDeque::from_iter((!blocked.is_empty()).then_some(blocked));
-        self.attempt(members, latched, &mut parts).await;
+        let mut kept = latches.take_after(&awaited, pin!(self.attempt(members, latched, &mut parts, false))).await;
         while let Some(members) = parts.pop_front() {
-            let wanted = LatchRequest::union(members.iter().map(|member| &member.wanted));
-            // These members have had their turn, so they do not queue again behind later groups.
-            match timeout_at(earliest_deadline(&members), latches.take_ahead(&wanted)).await {
-                Ok(latched) => self.attempt(members, latched, &mut parts).await,
-                Err(_) => tell_unfit(members),
+            // A request between two parts would change the data, and with it the positions of the unfit members.
+            let has_suspects = members.iter().chain(parts.iter().flatten()).any(|member| member.work.is_suspect);
+            let turn = kept.take().filter(|_| has_suspects);
+            match self.latch_part(&members, turn).await {
+                Some(latched) => kept = latches.take_after(&awaited, pin!(self.attempt(members, latched, &mut parts, true))).await,
+                None => tell_unfit(members),
             }
         }
     }
 
+    /// Takes the latches of `members`, one of which their group may have `kept`. Returns `None` at their deadline.
+    async fn latch_part(&self, members: &Members<W>, kept: Option<LatchGuard>) -> Option<LatchGuard> {
+        let wanted = LatchRequest::union(members.iter().map(|member| &member.wanted));
+        if let Some(mut latched) = kept
+            && latched.try_add(&wanted).is_ok()
+        {
+            return Some(latched);
+        }
+        // These members have had their turn, so they do not queue again behind later groups.
+        timeout_at(earliest_deadline(members), self.waits.latches.take_ahead(&wanted)).await.ok()
+    }
+
     /// Runs `members` under one hold. Those that have to try again go before the `later` parts of their group.
-    async fn attempt(&self, mut members: Members<W>, latched: LatchGuard, later: &mut VecDeque<Members<W>>) {
+    async fn attempt(&self, mut members: Members<W>, latched: LatchGuard, later: &mut VecDeque<Members<W>>, is_retry: bool) {
         if let Some(room) = (1..members.len()).find(|at| !members[*at].work.may_follow(&members[..*at])) {
             later.push_front(members.split_off(room));
         }
@@ -209,7 +226,12 @@ impl<W: HeldWork> HoldGroups<W> {
                 return;
             }
             Err(GroupFailure::Error(_)) => divide(members),
-            Err(GroupFailure::Unfit(unfit)) => vec![evict(members, &unfit)],
+            // The data may decide which call is slow, such as every tenth one. If these left again, others would take their places.
+            Err(GroupFailure::Unfit(unfit)) if is_retry => {
+                mark_suspects(&mut members, &unfit);
+                std::iter::once(members).chain(later.drain(..)).flat_map(isolate_suspects).collect()
+            }
+            Err(GroupFailure::Unfit(unfit)) => evict(members, &unfit),
         };
         for part in parts.into_iter().rev() {
             later.push_front(part);
@@ -254,8 +276,11 @@ fn divide<W: HeldWork>(mut members: Members<W>) -> Vec<Members<W>> {
     parts
 }
 
-/// Lets the members with the indexes `unfit` leave, and returns the others.
-fn evict<W: HeldWork>(members: Members<W>, unfit: &[usize]) -> Members<W> {
+/// Lets the members with the indexes `unfit` leave, and returns the parts in which the others try again.
+///
+/// The members that move up to these positions may be unfit too. If there are several, the first part ends at one of them, so that a
+/// second failure wastes little.
+fn evict<W: HeldWork>(members: Members<W>, unfit: &[usize]) -> Vec<Members<W>> {
     let mut others = Vec::new();
     for (index, member) in members.into_iter().enumerate() {
         if unfit.contains(&index) {
@@ -264,7 +289,35 @@ fn evict<W: HeldWork>(members: Members<W>, unfit: &[usize]) -> Members<W> {
             others.push(member);
         }
     }
-    others
+    mark_suspects(&mut others, unfit);
+    // A part of one member would run alone, and show nothing.
+    let suspects = Vec::from_iter((1..others.len()).filter(|index| others[*index].work.is_suspect));
+    match suspects[..] {
+        [first, _, ..] => {
+            let rest = others.split_off(first + 1);
+            vec![others, rest]
+        }
+        _ if others.is_empty() => Vec::new(),
+        _ => vec![others],
+    }
+}
+
+fn mark_suspects<W: HeldWork>(members: &mut Members<W>, positions: &[usize]) {
+    for (index, member) in members.iter_mut().enumerate() {
+        member.work.is_suspect = positions.contains(&index);
+    }
+}
+
+/// The parts in which `members` try again in the same order. Each suspect is a part of its own.
+fn isolate_suspects<W: HeldWork>(members: Members<W>) -> Vec<Members<W>> {
+    let mut parts: Vec<Members<W>> = Vec::new();
+    for member in members {
+        match parts.last_mut() {
+            Some(part) if !member.work.is_suspect && !part[0].work.is_suspect => part.push(member),
+            _ => parts.push(vec![member]),
+        }
+    }
+    parts
 }
 
 fn tell_unfit<W: HeldWork>(members: Members<W>) {

@@ -20,10 +20,12 @@
 use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
 use std::hash::{BuildHasher as _, Hash};
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use foldhash::HashMap;
 use foldhash::quality::RandomState;
+use futures::FutureExt as _;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -173,6 +175,20 @@ impl Latches {
     /// Takes all of `wanted`, waiting at the front of each queue.
     pub(crate) async fn take_ahead(self: &Arc<Self>, wanted: &LatchRequest) -> LatchGuard {
         self.take_behind(wanted, VecDeque::push_front).await
+    }
+
+    /// Runs `holder`, which has `wanted` and releases it when it ends, and returns `wanted` before any waiter has had it.
+    ///
+    /// Returns `None` if the holder goes on after the release, because it may then wait for the same latches again.
+    pub(crate) async fn take_after(self: &Arc<Self>, wanted: &LatchRequest, mut holder: impl Future + Unpin) -> Option<LatchGuard> {
+        let mut taking = pin!(self.take_ahead(wanted));
+        tokio::select! {
+            biased;
+            _ = &mut holder => return taking.now_or_never(),
+            latched = &mut taking => drop(latched),
+        }
+        holder.await;
+        None
     }
 
     async fn take_behind(self: &Arc<Self>, wanted: &LatchRequest, push: Push) -> LatchGuard {

@@ -124,9 +124,7 @@ impl Services {
         let computed = command.set_script(on_copies, &self.engine.shards);
         self.tracker.remember_given(&computed);
         let obstacle = command.plan().and_then(|plan| plan.ungrouped);
-        let Some(obstacle) = obstacle.or_else(|| cache.usages.backoff(&command.request).obstacle()) else { return Ok(true) };
-        cache.usages.note_ungrouped(&command.request, obstacle);
-        Ok(false)
+        Ok(cache.usages.note_obstacle(&command.request, executor.client_id, obstacle).is_none())
     }
 
     /// Computes `commands` when they have their keys. If `search` says that they may group, other calls that wait for the same keys may go
@@ -145,7 +143,7 @@ impl Services {
         let computed = loop {
             if search.may_group() && commands.iter().any(|command| !command.keys.is_empty()) {
                 let services = Rc::clone(&executor.services);
-                let calls = Rc::new(Calls { services, commands: commands.clone(), proto });
+                let calls = Rc::new(Calls { services, client_id: executor.client_id, commands: commands.clone(), proto });
                 match self.script_groups.admit(&calls, proto).await {
                     Ok(Turn::Alone(hold)) => search.begin_with(*hold),
                     Ok(Turn::InGroup(outcome)) => {
@@ -163,6 +161,8 @@ impl Services {
             }
         };
         self.note_computed(commands, search, &computed, begun);
+        // A pipeline is a group even if no other client has joined it.
+        self.note_unfit_calls(commands, search, |_| None);
         computed
     }
 
@@ -232,8 +232,9 @@ impl Services {
             self.note_group(commands, search, computed.is_ok());
             // These calls run again, and count as calls then.
             if computed.as_ref().is_err_and(|error| !error.may_be_applied()) {
-                for command in commands {
-                    cache.usages.note(&command.request, 0, search.runs, Duration::ZERO);
+                for (index, command) in commands.iter().enumerate() {
+                    let runs = search.runs - u64::from(search.skipped.contains(&index));
+                    cache.usages.note(&command.request, 0, runs, Duration::ZERO);
                 }
                 return;
             }

@@ -6,7 +6,6 @@
 //! A pipeline may have a call at one participant between such calls of the same script. That one runs on copies too, if common keys connect
 //! the calls and the shards send no keyspace notifications.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Instant;
 
@@ -22,14 +21,13 @@ use weft_txn::hold::{GroupFailure, HeldWork, Hold};
 use weft_txn::{ExecError, Executed};
 
 use super::compute::Notes;
-use crate::clients::call::script_name;
 use crate::execute::script::planning::call_of;
 use crate::execute::{Executor, Services};
-use crate::scripts::group_backoff::GroupBackoff;
 
 /// The calls of one client, in their order. There are several if they come from a pipeline.
 pub(crate) struct Calls {
     pub(super) services: Rc<Services>,
+    pub(super) client_id: u64,
     pub(super) commands: Vec<CrossShardCommand>,
     pub(super) proto: Proto,
 }
@@ -89,7 +87,14 @@ impl HeldWork for Calls {
             // Nothing is watched.
             Some(Ok((Executed::WatchBroken, _))) => return Err(GroupFailure::Error(ExecError::LockWait)),
             Some(Err(error)) if search.unfit.is_empty() => return Err(GroupFailure::Error(error)),
-            Some(Err(_)) => return Err(GroupFailure::Unfit(search.unfit.iter().map(|index| owners[*index]).collect())),
+            Some(Err(_)) => {
+                services.note_unfit_calls(&commands, &search, |index| {
+                    let member = members[owners[index]];
+                    // A pipeline is split, so that its other calls can still share commits.
+                    (!member.is_several()).then_some(member.client_id)
+                });
+                return Err(GroupFailure::Unfit(search.unfit.iter().map(|index| owners[*index]).collect()));
+            }
         };
         let (mut commands, mut answers) = (commands.into_iter(), answers.into_iter());
         let outcome = |calls: &&Self| Outcome { commands: commands.by_ref().take(calls.commands.len()).collect(), answers: answers.next() };
@@ -119,7 +124,7 @@ impl Executor {
         let mut command = on_copies(plan)?;
         let plan = CopiesPlan::new(&script, &call, &planner.circumstances);
         command.set_script(ScriptOnCopies::new(script, plan, self.caller.clone()), &services.engine.shards);
-        let may_join = command.plan()?.ungrouped.is_none() && services.scripts.cache.usages.backoff(&command.request).obstacle().is_none();
+        let may_join = command.plan()?.ungrouped.is_none() && !services.scripts.cache.usages.is_barred(&command.request, self.client_id);
         let conditional = Vec::from_iter(command.conditional_keys().map(Bytes::copy_from_slice));
         command.add_hidden_keys(&conditional, &map).ok()?;
         let are_well = command.places().all(|place| services.engine.shards.is_well(place.shard));
@@ -141,30 +146,29 @@ impl Executor {
 impl Services {
     /// Whether the back-off of their scripts lets `commands` into a group of so many `calls`.
     fn admits(&self, commands: &[CrossShardCommand], calls: usize) -> bool {
-        by_script(commands).all(|alike| calls <= self.scripts.cache.usages.backoff(&alike[0].request).calls_max())
+        by_script(commands).all(|alike| calls <= self.scripts.cache.usages.group_calls_max(&alike[0].request))
     }
 
-    /// Records how a group of `commands` has fared, for the back-off of their scripts and for WEFT SCRIPTS.
+    /// Records how a group of `commands` has fared. If it had too many calls, the next groups of their scripts are smaller.
     pub(super) fn note_group(&self, commands: &[CrossShardCommand], search: &Search, has_succeeded: bool) {
         let usages = &self.scripts.cache.usages;
         if has_succeeded {
             self.counts.count(Counter::WayScriptGroup);
-            for calls in by_script(commands) {
-                usages.note_group(&calls[0].request, GroupBackoff::note_success);
+            for calls in by_script(&commands[1..]) {
+                usages.note_saving(&calls[0].request, calls.len() as u32);
             }
-            return;
-        }
-        if let Some(reason) = search.excess {
+        } else if let Some(reason) = search.excess {
             for calls in by_script(commands) {
-                usages.note_group(&calls[0].request, |backoff| backoff.note_excess(calls.len(), reason));
-                usages.note_ungrouped(&calls[0].request, reason);
+                usages.note_excess(&calls[0].request, calls.len(), reason);
             }
         }
-        let slow = search.unfit.iter().map(|index| &commands[*index].request);
-        let by_script = BTreeMap::from_iter(slow.map(|request| (script_name(request), request)));
-        for request in by_script.into_values() {
-            usages.note_group(request, GroupBackoff::note_slow_group);
-            usages.note_ungrouped(request, Ungrouped::Slow);
+    }
+
+    /// Charges the back-off of their scripts for those `commands` that had to leave their group. `client_of` gives the client whose next
+    /// calls must run alone, by the index of such a call.
+    pub(super) fn note_unfit_calls(&self, commands: &[CrossShardCommand], search: &Search, client_of: impl Fn(usize) -> Option<u64>) {
+        for index in &search.unfit {
+            self.scripts.cache.usages.note_unfit(&commands[*index].request, client_of(*index), Ungrouped::Slow);
         }
     }
 }

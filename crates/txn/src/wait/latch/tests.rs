@@ -189,3 +189,43 @@ async fn a_convoy_takes_all_followers_along_and_keeps_the_latch_until_the_last_h
     drop((must_hold(&mut late), other));
     must_be_empty(&latches);
 }
+
+#[test]
+fn a_holder_that_ends_hands_its_latch_on_before_a_waiter_has_it() {
+    let latches = Arc::new(Latches::default());
+    let one = wanted(&[1], &[]);
+    let held = latches.try_take(&one);
+    let mut waiter = take(&latches, &one);
+    must_wait(&mut waiter);
+    let (end, ended) = oneshot::channel::<()>();
+    let holder = pin!(ended.map(|_| drop(held)));
+    let mut keeping = pin!(latches.take_after(&one, holder));
+    assert!(keeping.as_mut().now_or_never().is_none());
+    drop(end);
+    let kept = keeping.now_or_never().flatten();
+    assert!(kept.is_some());
+    must_wait(&mut waiter);
+    drop(kept);
+    drop(must_hold(&mut waiter));
+    must_be_empty(&latches);
+}
+
+#[test]
+fn a_holder_that_goes_on_after_its_release_can_take_the_latch_again() {
+    let latches = Arc::new(Latches::default());
+    let one = wanted(&[1], &[]);
+    let held = latches.try_take(&one);
+    let (release, released) = oneshot::channel::<()>();
+    let holder = pin!(async {
+        _ = released.await;
+        drop(held);
+        drop(latches.take(&one).await);
+    });
+    let mut keeping = pin!(latches.take_after(&one, holder));
+    assert!(keeping.as_mut().now_or_never().is_none());
+    drop(release);
+    // The first poll releases the latch, and the second one gives it back to the holder.
+    let kept = keeping.as_mut().now_or_never().or_else(|| keeping.now_or_never());
+    assert!(matches!(kept, Some(None)));
+    must_be_empty(&latches);
+}
