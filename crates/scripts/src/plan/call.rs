@@ -30,7 +30,7 @@ pub struct Call<'a> {
 pub struct Circumstances<'a> {
     /// The shards and the affinity rules.
     pub map: &'a SlotMap,
-    /// Who has the keys.
+    /// What is behind weft.
     pub deployment: Deployment,
     /// The caller's user, unless that may do everything.
     pub user: Option<&'a User>,
@@ -42,7 +42,7 @@ pub struct Circumstances<'a> {
     pub occasion: Occasion,
 }
 
-/// Who has the keys.
+/// What is behind weft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deployment {
     /// Several servers. A cluster of one node counts, because it may grow at any moment.
