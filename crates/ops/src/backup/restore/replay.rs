@@ -215,3 +215,23 @@ const UNAPPLIED: &str =
 
 /// The commands take less than this.
 const MARGIN_MS: u64 = 600_000;
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commands_that_were_backed_up_as_staged_name_no_internal_key() {
+        let words = |command: &'static str| Vec::from_iter(command.split(' ').map(Bytes::from));
+        let mut replay = Replay::default();
+        replay.lock(3, "a".into());
+        replay.add(3, words("RESTORE __weft:c:1: 0 x"));
+        replay.add(3, words("RENAME __weft:c:1: a"));
+
+        replay.select(&Selection { patterns: Vec::new(), databases: Vec::new() }, &BTreeSet::new()).unwrap();
+
+        let (unlink, restore) = (words("UNLINK a"), words("RESTORE a 0 x"));
+        assert_eq!(Vec::from_iter(replay.commands()), [(3, &unlink[..]), (3, &restore[..])]);
+    }
+}
