@@ -22,7 +22,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use weft_redis::command::{self, Access, DERIVING, Effect, Flags, KeyRef, Keys, Part, ValueType};
 use weft_redis::dump::{self, Format};
-use weft_redis::resp::Request;
+use weft_redis::resp::{Request, error_reply};
 use weft_routing::route::{self, Place, Routed};
 use weft_shards::upstream::{give_way, reply_room};
 use weft_txn::ExecError;
@@ -117,6 +117,7 @@ impl Computations {
     ///
     /// # Errors
     /// A [`Setback`] if another run can do better: one with complete notes, or one that finds a key absent which has expired during this one.
+    /// A refusal if a script would have truer notifications in place, and could run there.
     pub(super) async fn replay(
         &self,
         search: &mut Search,
@@ -133,7 +134,10 @@ impl Computations {
         reply_room::can_afford((1 + room::COPIES) * bytes).ok_or(Setback::NoRoom)?;
         let mut log = Log::new(items, worked, began_ms..=now_ms, self.shards.abilities().evicts);
         let mut calls = Calls::of(job.commands, job.proto, Some(worked), &worked.looks);
+        let mut has_spop = false;
         while let Some(mut call) = calls.next(|_| false).await? {
+            // A run that repeats an SPOP of the one before it calls SREM in this spelling (`chance.lua`).
+            has_spop |= call.name == "spop" || call.arg(0) == b"sREM";
             // A COPY to another database has lost its name, because its words alone do not tell where its keys are.
             if job.commands[call.id.0].spec.name == "copy" {
                 call.name = "copy";
@@ -162,7 +166,12 @@ impl Computations {
         }
         log.writes.retain(|write| !log.left_out.contains(&write.key));
         self.try_derived(&mut log, Conversion::of(job.commands, items, worked), worked).await?;
-        Ok(log.replay(worked, |place| self.unused_name(place)).await?)
+        let replay = log.replay(worked, |place| self.unused_name(place)).await?;
+        let has_other_events = has_spop || !replay.expiring.is_empty();
+        if has_other_events && search.is_optional && job.commands[0].could_run_in_place(self.shards.upstreams.map().affinity()) {
+            return Err(ExecError::Rejected(error_reply::FALSE_EVENTS.to_owned()).into());
+        }
+        Ok(replay)
     }
 
     /// Prepares the values that the writes of `log` have derived for their shards, and asks those whether they can take them.

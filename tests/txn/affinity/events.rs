@@ -201,6 +201,26 @@ fn a_key_whose_time_ends_during_the_run_is_not_refused() {
 }
 
 #[test]
+fn a_lone_script_runs_in_place_if_copies_would_change_its_events() {
+    let shards = Shards::fixed_with(Flavor::main(), 2, &EVENTS);
+    let weft = Weft::start(&shards);
+    let mut side = Side::new(weft.client(), weft.client());
+    // The second member names a key that exists, so a run on copies would be repeated.
+    side.client.must_ok("SET {t}known 1");
+    for member in ["{t}unknown", "{t}known"] {
+        side.client.must_int(&["SADD", "{t}set", member], 1);
+        side.events(&["t"]);
+        side.client.call(&["EVAL", "return redis.call('GET', redis.call('SPOP', KEYS[1]))", "1", "{t}set"]);
+        assert_eq!(side.events(&["t"]), ["{t}set spop", "{t}set del"], "{member}");
+    }
+
+    let script = "redis.call('SET', KEYS[1], 1, 'PX', 1) redis.call('PEXPIRE', KEYS[1], 900) for _ = 1, 500000 do end \
+        return redis.call('EXISTS', cjson.decode(ARGV[1]))";
+    side.client.must_int(&["EVAL", script, "1", "{t}short", "\"{t}known\""], 1);
+    assert_eq!(side.events(&["t"])[..2], ["{t}short set", "{t}short expire"]);
+}
+
+#[test]
 fn a_script_that_keeps_to_its_group_does_not_stay_on_copies() {
     const FOLLOW: &str = "local key = KEYS[1] for _ = 1, ARGV[1] do key = redis.call('GET', key) end return redis.call('INCR', key)";
     let shards = Shards::fixed_with(Flavor::main(), 2, &EVENTS);

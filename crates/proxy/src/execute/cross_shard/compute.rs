@@ -40,10 +40,11 @@ impl Executor {
         self.compute_by(Search::default(), command).await
     }
 
-    /// The same for a script that could as well run in place. It gives up if it finds many keys, and all are in the groups of its own.
-    pub(crate) async fn compute_if_quick(&self, command: CrossShardCommand) -> Result<Bytes, ExecError> {
+    /// The same for a script that could as well run in place. While it keeps to its groups, it gives up if it finds many keys,
+    /// or if its commit would send other keyspace notifications than its commands.
+    pub(crate) async fn try_on_copies(&self, command: CrossShardCommand) -> Result<Bytes, ExecError> {
         let mut search = Search::default();
-        search.is_optional = command.has_groups(self.services.upstreams.map().affinity());
+        search.is_optional = true;
         self.compute_by(search, command).await
     }
 
@@ -221,8 +222,7 @@ impl Services {
     /// Whether `command` has found so many keys in these `runs`, and no foreign one, that it should rather run in place.
     fn has_many_keys_of_groups(&self, command: &CrossShardCommand, runs: u32) -> bool {
         let is_slow = runs > OPTIONAL_RUNS_MAX || command.hidden > OPTIONAL_KEYS_MAX;
-        let needs_copies = command.plan().is_some_and(|plan| plan.counts_receivers);
-        is_slow && !needs_copies && command.count_foreign_keys(self.upstreams.map().affinity()) == 0
+        is_slow && command.could_run_in_place(self.upstreams.map().affinity())
     }
 
     /// Records how `commands` have fared: for the counters, for WAIT, and for the next calls of their scripts.
