@@ -275,6 +275,8 @@ pub(crate) struct Answered {
     scripts: Vec<String>,
     /// The names of the shards that it has waited for.
     shards: Vec<String>,
+    /// Its reply is large, and has to wait in the output until the client reads.
+    pub(crate) awaits_client: bool,
 }
 
 impl Answered {
@@ -294,6 +296,7 @@ impl Answered {
             for_locks: lock_time(),
             owner: lock_owner(),
             shards: Vec::new(),
+            awaits_client: false,
         }
     }
 
@@ -322,7 +325,7 @@ impl Drop for Answered {
         // Several waits may have been at the same time.
         let for_locks = self.for_locks.min(until_answer);
         let for_shards = until_answer - for_locks;
-        let for_client = took.saturating_sub(until_answer);
+        let for_client = if self.awaits_client { took.saturating_sub(until_answer) } else { Duration::ZERO };
         let wait = if for_locks >= for_shards.max(for_client) {
             LongestWait { time: for_locks, reason: "a lock", shards: Vec::new(), owner: self.owner }
         } else if for_shards >= for_client {

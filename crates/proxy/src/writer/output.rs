@@ -128,8 +128,9 @@ impl Output {
     }
 
     /// Drops `answered` when everything is written that is large, or at once if nothing is.
-    pub(crate) fn note_written(&mut self, answered: Answered) {
+    pub(crate) fn note_written(&mut self, mut answered: Answered) {
         if let Some(last) = self.pieces.back_mut().filter(|last| !last.is_shared) {
+            answered.awaits_client = true;
             last.answered = Some(Box::new(answered));
         }
     }
