@@ -11,6 +11,9 @@
 //! | the first shard of the serving side dies in a switch | Commands fail until it is back, because only it knows the outcome. |
 //! | the node with slot 0 is down, between the switch to a cluster and `--finish` | Wefts open no new connection to any node. |
 //! | the source is lost after the switch, and all static servers of the target have restarted | New wefts wait for `--finish --accept deletions`. |
+//!
+//! A proxy drains whenever the number of switches has changed, also if it has missed a switch and the way back. A finished migration leaves
+//! the layout at the standby, for proxies with its file.
 
 mod checks;
 mod mirror;

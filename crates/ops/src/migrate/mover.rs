@@ -1,6 +1,9 @@
 //! The process that copies for a migration, reports how far it is, and carries out the orders in the layout.
 //!
 //! Each attempt has a new name in the layout, and ends the connections of earlier ones. So a stalled mover cannot overwrite a key later.
+//!
+//! An attempt first enters the layout, and then ends those connections. It checks the layout after it has connected, and never connects
+//! again to the side that it writes.
 
 use std::fmt::Display;
 use std::time::Duration;

@@ -33,6 +33,8 @@
 //! Plain commands and snapshots check no flush lock: between the flushes of two shards they may see one of them empty and the other not. A
 //! weft version that knows no flush locks prepares all the same. While such a proxy serves the shards, a flush may still delete a part of
 //! its transactions.
+//!
+//! While it drains, a flush also waits for the shared locks that stand in for a watch.
 
 use std::cell::Cell;
 use std::time::Duration;

@@ -11,6 +11,8 @@
 //!
 //! A command whose reply Lua would change beyond repair gets `OOM`: BITFIELD_RO of more than 53 bits, and in RESP3 module commands. Any
 //! other reply with an integer beyond 2^53 is replaced by an error, which says that the command has run.
+//!
+//! Newer versions of Valkey also refuse SCRIPT LOAD. If such a server has lost a script, weft sends the text with the call, by EVAL.
 
 use bytes::Bytes;
 use weft_redis::resp::Proto;

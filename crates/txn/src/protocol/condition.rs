@@ -6,6 +6,15 @@
 //! All conditions must hold at one moment, at which the transaction has all of its locks. Under a lock, only an expiry changes a key. So NX
 //! and IFNE stay true once they were found so, and XX and IFEQ were true all along. Participants check at different moments. Either a
 //! [`Deadline`] ensures that the keys outlive the last of these, or the transaction holds its keys, reads the probes, and then prepares.
+//!
+//! The deadline is an eighth of the lease after the attempt's start, on the shard's clock, whose difference weft measures every minute. A
+//! key must have a quarter of the lease left: the second eighth is the margin for a clock that has been set back. A hash whose fields may
+//! expire counts as too short-lived. XX is exempt from that if the commands rely on its key: under that exclusive lock, no client sees a
+//! field go.
+//!
+//! For watched keys, WATCH has shown the time left already, so weft begins no attempt that must be refused. A pipeline that holds its keys,
+//! and writes nothing outside its commit, tries a deadline before it reads the probes. A transaction that only reads compares each PTTL
+//! with the time that the read took, and checks again if that leaves a doubt.
 
 use std::time::Duration;
 

@@ -6,6 +6,9 @@
 //! `allkeys-random` evicts weft's keys most often. `allkeys-lru` and `allkeys-lfu` rarely pick them, unless a server replaces most of its
 //! keys within seconds. A pipeline whose hold is evicted gets `LOCKWAIT` for some requests. With `allkeys-lfu`, weft needs DUMP and
 //! RESTORE, and a key that a cross-shard command writes back whole counts as new.
+//!
+//! The model evicts any record or lock at any moment, but covers one attempt. An earlier attempt could commit late only if the network
+//! delays all of its prepares, and all tombstones are evicted.
 
 use weft_redis::command::is_harmless_write;
 use weft_routing::route::Routed;

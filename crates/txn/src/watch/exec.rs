@@ -1,4 +1,10 @@
 //! An EXEC after WATCH, in the way that [`Situation::way`] chooses. Without WATCH, a [late](ExecError::Late) EXEC takes [`lock_first`] too.
+//!
+//! After a hold, one prepare goes as `MULTI, prepare, EXEC` on a connection that watches its participant alone. Before that, weft asks
+//! every other watching connection, which must find the locks of its keys. Otherwise their slot has moved, and the watch is lost.
+//!
+//! A participant with commands but no watched key may still refuse its prepare, because its slot moves. So with such a participant weft
+//! asks all connections, and they watch their keys again under the locks. After a refusal the transaction starts again.
 
 mod one_phase;
 mod two_phase;

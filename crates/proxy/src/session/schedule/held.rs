@@ -10,6 +10,21 @@
 //! Messages are sent in their order, when the jobs before them have run. If jobs follow one, all keys stay locked until then.
 //!
 //! `layout` divides the jobs, `locks` locks them, `chains` runs them, and `results` answers. `crates/models/pipeline.rs` checks the rules.
+//!
+//! A request fails, waits for a shard, or is applied only for its own reasons, or to keep its connection's order:
+//!
+//! - A write of one participant joins the commit only if common keys connect them, or it would need other shards. Reads never join, or
+//!   records would keep what was read. Scripts only join a group of scripts.
+//! - A condition shares no commit with an earlier command on its key, since prepare would judge it before that command.
+//! - A group answers in order. A request whose hold is lost goes again. If a later one has written or a later round was sent, that would
+//!   break the order, so it gets `LOCKWAIT`.
+//! - Chains wait for the commit for a lease at most, or a failed shard would keep their keys locked. A later refusal counts as a lost hold.
+//! - If chains write, the group reads its conditions before prepare. If such a key may expire within a lease and `patience_ms`, its
+//!   transaction runs outside the group. Otherwise a slow prepare could fail for a condition after a later request has written.
+//! - Locks wait for a message for a lease at most, and a PUBLISH that is not sent by then gets `LOCKWAIT`. A MULTI with messages runs
+//!   alone, and first asks their shard whether it allows them.
+//!
+//! The model has no times, sizes, common keys or messages in a group. `tests/commands/pipelines.rs` and the swarm cover those.
 
 mod chains;
 mod layout;

@@ -1,4 +1,16 @@
 -- What a server would refuse. After MULTI, a refused command aborts its transaction. In a script it only fails, beside others that have run.
+--
+-- A right can be revoked at any moment, and asking for one costs a third of a command. So the steps that end a transaction fall back on
+-- another command if they can, and prepare and hold ask for the rights that remain:
+--
+-- - TIME, EXISTS, SADD, MSET, and HSET for shared locks: prepare and hold run them, and so fail by themselves.
+-- - DEL, and HDEL for shared locks: they ask, and refuse. So does protect.
+-- - MULTI: a step under a watch asks, because it would run although a key has changed.
+-- - WATCH, GETRANGE, MULTI, SREM and EXEC: prepare asks if the commands run natively.
+-- - WAIT: prepare asks if the shard has replicas, and the transaction has other participants.
+-- - GET or GETRANGE, SREM or SMOVE: one of each pair is enough, and MSET can replace a fence's SET. protect always needs GET.
+--
+-- A native commit does not ask, because the server discards its MULTI. Only for clients' scripts does `recheck.lua` go before that MULTI.
 local rights = {}
 
 -- In a question about rights, this stands for all of weft's keys.
