@@ -2,6 +2,8 @@
 //!
 //! The call needs no delimiter, because servers write a returned error on one line, and the guard removes the line breaks from a raised
 //! one. A proven script cannot prevent that, since it has no access to the guard's environment.
+//!
+//! At a static shard, the calls that leave together share a MULTI with the HDEL that reveals a demoted primary.
 
 use std::rc::Rc;
 use std::sync::Arc;

@@ -6,6 +6,9 @@
 //! commands.
 //!
 //! `table` keeps track of the locks, and `driver` talks to the shard.
+//!
+//! A cache may have evicted a lock. So there the locks are released together in the end, by a script that looks at each. At an endpoint,
+//! and at a cache under LFU, each chain has a hold of its own, and gets all of its locks or none.
 
 mod driver;
 mod table;

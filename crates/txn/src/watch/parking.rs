@@ -5,6 +5,8 @@
 //!
 //! Each move watches the keys on the new connection first, and then asks the old one whether they have changed. So no write can fall
 //! between the two, and EXEC finds a watch that is as good as the first one.
+//!
+//! A watch keeps its connection if it has very many keys at the server, or if the server refuses CLIENT.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
