@@ -8,7 +8,8 @@
 //! 4. One shard is killed while a client of each weft keeps asking. The *return* lasts from the new server's start until each weft has
 //!    served its key. That includes the two seconds in which a restarted node of a cluster refuses commands.
 //!
-//! The setups run one after the other, because the timers of hundreds of wefts already take a part of a small machine.
+//! The setups run one after the other, because the timers of hundreds of wefts already take a part of a small machine. With TLS, the
+//! default of 200 wefts needs more than two cores.
 
 mod site;
 
