@@ -8,6 +8,9 @@
 //! - The sink cannot vouch for its result.
 //!
 //! Writes to a stale key are passed over. It is read whole between two offsets, and is fresh again if no write to it lies between these.
+//!
+//! As at a replica, the copy of a stream may lack a consumer that has received nothing, count fewer deliveries, or keep entries that a trim
+//! with `~` and ACKED has removed.
 
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;

@@ -15,6 +15,9 @@
 //!
 //! The *offset* is `(position * stops + stop) * 3 + route`. The *payload* has the offset in 16 to 40 bits, as the *size* says, and the
 //! checksum in all others, at least seven.
+//!
+//! So the checksum misses one change in 2,047 on static shards that were never resharded, and at worst one in 128 elsewhere. The tag in the
+//! cursors of HSCAN and its relatives misses at most one in 65,535.
 
 use weft_routing::slot_map::{Mode, SlotMap};
 
