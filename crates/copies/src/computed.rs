@@ -103,12 +103,6 @@ impl CrossShardCommand {
         self.hidden_key_names().filter(|name| affinity.group(name).is_none_or(|group| !groups.contains(group))).count()
     }
 
-    /// Whether a run where its declared keys are would have all that its runs on copies have needed so far.
-    pub fn could_run_in_place(&self, affinity: &Affinity) -> bool {
-        let counts_receivers = self.plan().is_some_and(|plan| plan.counts_receivers);
-        !counts_receivers && self.views.is_empty() && self.count_foreign_keys(affinity) == 0
-    }
-
     fn computed_keys(&self) -> &[KeyName] {
         self.plan().map_or(&[], |plan| &plan.computed_keys)
     }

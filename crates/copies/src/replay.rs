@@ -22,7 +22,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use weft_redis::command::{self, Access, DERIVING, Effect, Flags, KeyRef, Keys, Part, ValueType};
 use weft_redis::dump::{self, Format};
-use weft_redis::resp::{Request, error_reply};
+use weft_redis::resp::Request;
 use weft_routing::route::{self, Place, Routed};
 use weft_shards::upstream::{give_way, reply_room};
 use weft_txn::ExecError;
@@ -57,6 +57,8 @@ struct Log<'a> {
     unreadable: BTreeSet<Name>,
     /// The keys with an expiry that may have passed during the run, or may pass before commit without a way to bring them back.
     fleeting: BTreeSet<Name>,
+    /// The client's command that has first given a key such an expiry. No key expires during a script.
+    shortened_by: BTreeMap<Name, usize>,
     writes: Vec<Write>,
     /// The keys that the calls may have written, and those among them that commit as usual.
     written: BTreeSet<Name>,
@@ -117,7 +119,6 @@ impl Computations {
     ///
     /// # Errors
     /// A [`Setback`] if another run can do better: one with complete notes, or one that finds a key absent which has expired during this one.
-    /// A refusal if a script would have truer notifications in place, and could run there.
     pub(super) async fn replay(
         &self,
         search: &mut Search,
@@ -134,10 +135,7 @@ impl Computations {
         reply_room::can_afford((1 + room::COPIES) * bytes).ok_or(Setback::NoRoom)?;
         let mut log = Log::new(items, worked, began_ms..=now_ms, self.shards.abilities().evicts);
         let mut calls = Calls::of(job.commands, job.proto, Some(worked), &worked.looks);
-        let mut has_spop = false;
         while let Some(mut call) = calls.next(|_| false).await? {
-            // A run that repeats an SPOP of the one before it calls SREM in this spelling (`chance.lua`).
-            has_spop |= call.name == "spop" || call.arg(0) == b"sREM";
             // A COPY to another database has lost its name, because its words alone do not tell where its keys are.
             if job.commands[call.id.0].spec.name == "copy" {
                 call.name = "copy";
@@ -166,12 +164,7 @@ impl Computations {
         }
         log.writes.retain(|write| !log.left_out.contains(&write.key));
         self.try_derived(&mut log, Conversion::of(job.commands, items, worked), worked).await?;
-        let replay = log.replay(worked, |place| self.unused_name(place)).await?;
-        let has_other_events = has_spop || !replay.expiring.is_empty();
-        if has_other_events && search.is_optional && job.commands[0].could_run_in_place(self.shards.upstreams.map().affinity()) {
-            return Err(ExecError::Rejected(error_reply::FALSE_EVENTS.to_owned()).into());
-        }
-        Ok(replay)
+        Ok(log.replay(worked, |place| self.unused_name(place)).await?)
     }
 
     /// Prepares the values that the writes of `log` have derived for their shards, and asks those whether they can take them.
@@ -204,6 +197,7 @@ impl<'a> Log<'a> {
             hashes: BTreeMap::new(),
             unreadable: BTreeSet::new(),
             fleeting: BTreeSet::new(),
+            shortened_by: BTreeMap::new(),
             writes: Vec::new(),
             written: BTreeSet::new(),
             left_out: BTreeSet::new(),
@@ -294,11 +288,13 @@ impl<'a> Log<'a> {
 
     /// Adds what `call` has done to `key`. `None` if it is unknown what the call has found there.
     fn push(&mut self, call: &Call, key: Name, action: Action) -> Option<()> {
-        if !self.keys.contains_key(&key) || self.fleeting.contains(&key) {
+        let may_have_expired = self.shortened_by.get(&key).is_some_and(|writer| *writer != call.id.0);
+        if !self.keys.contains_key(&key) || may_have_expired {
             return None;
         }
         if matches!(action, Action::Expire(Some(time_ms)) if time_ms <= self.period.end() - self.period.start()) {
             self.fleeting.insert(key.clone());
+            self.shortened_by.insert(key.clone(), call.id.0);
         }
         // weft may not have learnt the write of a module.
         let needs_memory = command::named(call.name.as_bytes()).is_none_or(|spec| spec.flags.contains(Flags::DENYOOM));

@@ -54,8 +54,6 @@ pub struct Search {
     pub mode: Mode,
     /// A client of this process subscribes to keyspace notifications, so they may have been switched on since the last probe.
     pub has_subscribers: bool,
-    /// The command is a script that could as well run in place.
-    pub is_optional: bool,
     /// A run has noted too little for its writes to commit as they were called (`replay.rs`).
     pub(super) notes_all_writes: bool,
     /// How many of its commands have avoided copies in the last round.

@@ -294,3 +294,6 @@ pub fn is_hidden(map: &SlotMap, shard: ShardId, key: &[u8]) -> bool {
 
 /// The prefix of all of weft's own keys.
 pub const INTERNAL_PREFIX: &[u8] = b"__weft:";
+
+/// The prefix of weft's own channels. Wefts add up each other's subscribers there, so another form of them needs another prefix.
+pub const MARKER_PREFIX: &str = "__weft:n1:";

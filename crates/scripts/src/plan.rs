@@ -194,7 +194,8 @@ fn choose_way(script: Option<&Script>, call: &Call<'_>, circumstances: &Circumst
         Some(_) if circumstances.occasion == (Occasion::Transaction { needs_records: true }) => CallWay::OnCopies,
         // Without a proof it may never publish, so it leaves for copies only when it does.
         Some(_) if plan.counts_receivers && plan.proof.is_ok() => CallWay::OnCopies,
-        Some(script) if circumstances.is_heard && is_likely_to_undo_writes(script, call, circumstances, plan) => CallWay::OnCopies,
+        // A few writes have other keyspace notifications on copies, and earlier calls must not decide that.
+        Some(_) if circumstances.is_heard => CallWay::Sandboxed,
         Some(script) if script.has_just_roamed() && is_likely_to_roam(call, circumstances, plan) => CallWay::OnCopies,
         Some(_) => CallWay::Sandboxed,
     }
@@ -228,18 +229,6 @@ fn is_certain(call: &Call<'_>, plan: &CallPlan) -> bool {
     plan.proof.is_ok() && call.keys > 0 && !plan.counts_receivers
 }
 
-/// Whether a run in place might well write, and then be undone and start again. Subscribers would hear of both.
-fn is_likely_to_undo_writes(script: &Script, call: &Call<'_>, circumstances: &Circumstances<'_>, plan: &CallPlan) -> bool {
-    if script.keeps_to_groups() && has_group(call, circumstances) {
-        return false;
-    }
-    let analysis = &script.analysis;
-    let may_start_again = circumstances.undeclared_keys_max > 0 && circumstances.occasion != Occasion::Retry;
-    let calls_write =
-        analysis.commands().is_none_or(|commands| commands.iter().any(|spec| spec.is_write() || !spec.subcommands.is_empty()));
-    may_start_again && plan.proof.is_err() && plan.writes && calls_write
-}
-
 /// Whether `call` should begin on copies, after a call that has needed them.
 fn is_likely_to_roam(call: &Call<'_>, circumstances: &Circumstances<'_>, plan: &CallPlan) -> bool {
     let first_computed = plan.computed_keys.first();
@@ -268,6 +257,7 @@ fn options(script: &Script, call: &Call<'_>, circumstances: &Circumstances<'_>, 
     options.set(Options::MAY_START_AGAIN, follows_history || circumstances.occasion == Occasion::Retry);
     options.set(Options::EXPECTS_COPIES, follows_history && script.has_roamed());
     options.set(Options::IS_PROVEN, is_certain(call, plan));
+    options.set(Options::IS_HEARD, circumstances.is_heard);
     options
 }
 

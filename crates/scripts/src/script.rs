@@ -39,8 +39,6 @@ pub struct Script {
     /// Whether any call has *roamed*, and whether the last one has. That chooses where a call begins, and never its result.
     has_roamed: AtomicBool,
     has_just_roamed: AtomicBool,
-    /// How many runs have begun or ended since the last one that has roamed.
-    runs_since_roaming: AtomicUsize,
 }
 
 /// What a call may read, for client-side caching.
@@ -52,9 +50,6 @@ pub enum Reads {
     /// Any key.
     Unknown,
 }
-
-/// On copies, a queue's script takes twenty times as long. So many calls delay its other clients for less than a second.
-const RUNS_UNTIL_TRUSTED: usize = 32;
 
 impl Script {
     /// Analyses `source`.
@@ -73,7 +68,6 @@ impl Script {
             runner_calls: Arc::default(),
             has_roamed: AtomicBool::default(),
             has_just_roamed: AtomicBool::default(),
-            runs_since_roaming: AtomicUsize::default(),
             source,
         }
     }
@@ -120,19 +114,6 @@ impl Script {
     pub fn note_run(&self, has_roamed: bool) {
         self.has_roamed.fetch_or(has_roamed, Ordering::Relaxed);
         self.has_just_roamed.store(has_roamed, Ordering::Relaxed);
-        if has_roamed { self.runs_since_roaming.store(0, Ordering::Relaxed) } else { self.count_run() }
-    }
-
-    /// Counts a run that has not roamed so far. One on copies counts when it begins too, so that a crowd does not queue for copies.
-    pub fn count_run(&self) {
-        if !self.keeps_to_groups() {
-            self.runs_since_roaming.fetch_add(1, Ordering::Relaxed);
-        }
-    }
-
-    /// Whether many runs in a row have kept to their keys and their groups.
-    pub(crate) fn keeps_to_groups(&self) -> bool {
-        self.runs_since_roaming.load(Ordering::Relaxed) >= RUNS_UNTIL_TRUSTED
     }
 
     pub(crate) fn has_roamed(&self) -> bool {
@@ -147,7 +128,6 @@ impl Script {
     pub fn forget_runs(&self) {
         self.has_roamed.store(false, Ordering::Relaxed);
         self.has_just_roamed.store(false, Ordering::Relaxed);
-        self.runs_since_roaming.store(0, Ordering::Relaxed);
     }
 
     /// The requests that ask a shard about those of its commands that weft does not know.

@@ -190,7 +190,7 @@ fn a_script_that_fails_at_a_select_has_no_events() {
 }
 
 #[test]
-fn a_key_whose_time_ends_during_the_run_is_not_refused() {
+fn a_key_whose_time_ends_during_the_run_has_the_events_of_its_writes() {
     let shards = Shards::fixed_with(Flavor::main(), 2, &EVENTS);
     let weft = Weft::start(&shards);
     let mut side = Side::new(weft.client(), weft.client());
@@ -198,10 +198,12 @@ fn a_key_whose_time_ends_during_the_run_is_not_refused() {
     let script = "redis.call('SET', KEYS[1], 1, 'PX', 1) redis.call('INCR', KEYS[1]) for _ = 1, 500000 do end \
         return redis.call('INCR', KEYS[2])";
     side.client.must_int(&["EVAL", script, "2", &keys[0], &keys[1]], 1);
+    let events = Vec::from_iter(side.events(&[&keys[0], &keys[1]]).into_iter().filter(|event| event.starts_with(&keys[0])));
+    assert_eq!(events[..3], ["set", "expire", "incrby"].map(|event| format!("{} {event}", keys[0])));
 }
 
 #[test]
-fn a_lone_script_runs_in_place_if_copies_would_change_its_events() {
+fn a_lone_script_has_the_events_that_copies_would_change() {
     let shards = Shards::fixed_with(Flavor::main(), 2, &EVENTS);
     let weft = Weft::start(&shards);
     let mut side = Side::new(weft.client(), weft.client());
@@ -220,25 +222,101 @@ fn a_lone_script_runs_in_place_if_copies_would_change_its_events() {
     assert_eq!(side.events(&["t"])[..2], ["{t}short set", "{t}short expire"]);
 }
 
+/// It deletes and writes keys of its group, and then reads the key that ARGV names.
+const STRAYING: &str = "redis.call('DEL', KEYS[1]) redis.call('RPUSH', KEYS[1], 'job') redis.call('GET', KEYS[1] .. ':lease') \
+    return redis.call('EXISTS', cjson.decode(ARGV[1]))";
+
+fn straying(key: &str, read: &str) -> [String; 5] {
+    ["EVAL", STRAYING, "1", key, &format!("{read:?}")].map(str::to_owned)
+}
+
 #[test]
-fn a_script_that_keeps_to_its_group_does_not_stay_on_copies() {
-    const FOLLOW: &str = "local key = KEYS[1] for _ = 1, ARGV[1] do key = redis.call('GET', key) end return redis.call('INCR', key)";
+fn a_script_stays_in_place_while_events_are_on_and_no_weft_passes_on_its_undo() {
+    for mode in Mode::ALL {
+        let shards = Shards::start_with(mode, Flavor::main(), 2, &EVENTS);
+        let (weft, other) = (Weft::start(&shards), Weft::start(&shards));
+        let mut side = Side::new(weft.client(), other.client());
+        let [near, far] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+        let list = format!("{{{near}}}list");
+        side.client.must_int(&["RPUSH", &list, "job"], 1);
+        side.events(&[&near]);
+        let expected = |calls: usize| vec![[format!("{list} del"), format!("{list} rpush")]; calls].concat();
+
+        (0..100).for_each(|_| side.client.must_int(&straying(&list, &list)[..], 1));
+        assert_eq!(side.events(&[&near]), expected(100));
+        assert_eq!(shards.servers().iter().map(|server| server.calls("restore")).sum::<usize>(), 0);
+
+        side.client.must_int(&straying(&list, &far)[..], 0);
+        assert_eq!(side.events(&[&near]), expected(1));
+    }
+}
+
+#[test]
+fn an_expiry_during_an_undone_run_is_heard() {
+    let shards = Shards::fixed_with(Flavor::main(), 2, &["--notify-keyspace-events", "KEA"]);
+    let weft = Weft::start(&shards);
+    let [near, far] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+    let (list, lease) = (format!("{{{near}}}list"), format!("{{{near}}}list:lease"));
+    let mut direct = shards.servers()[0].client();
+    direct.must_ok("DEBUG SET-ACTIVE-EXPIRE 0");
+    direct.must_ok(&["SET", &lease, "1", "PX", "1"]);
+    direct.must_ok("DEBUG SLEEP 0.005");
+    let (mut side, mut listener) = (Side::new(weft.client(), weft.client()), weft.client());
+    listener.call("SUBSCRIBE __keyevent@0__:expired");
+
+    side.client.must_int(&straying(&list, &far)[..], 0);
+
+    assert_eq!(side.events(&[&near]), [format!("{lease} expired"), format!("{list} rpush")]);
+    assert_eq!(listener.receive(), Reply::array(["message", "__keyevent@0__:expired", &lease]));
+}
+
+#[test]
+fn the_undo_at_one_node_hides_no_event_of_another() {
+    let shards = Shards::start_with(Mode::Cluster, Flavor::main(), 2, &EVENTS);
+    let weft = Weft::start(&shards);
+    let mut side = Side::new(weft.client(), weft.client());
+    let far = shards.key_on(1, "k");
+    let [mut undoing, mut relayed] = [0, 1].map(|shard| shards.servers()[shard].client());
+    let channel = format!("__weft:n1:undo:{}", undoing.call("CLUSTER MYID").text().unwrap());
+    relayed.call(&["SUBSCRIBE", &channel]);
+    let mut announce = |text| {
+        undoing.must_int(&["PUBLISH", &channel, text], 1);
+        relayed.receive();
+    };
+    announce("begin");
+    side.client.must_ok(&["SET", &far, "1"]);
+    announce("undone");
+    assert_eq!(side.events(&[&far]), [format!("{far} set")]);
+}
+
+#[test]
+fn events_go_on_after_a_script_that_has_told_no_outcome_and_no_client_can_hide_them() {
+    const CHANNEL: &str = "__weft:n1:undo:";
     let shards = Shards::fixed_with(Flavor::main(), 2, &EVENTS);
     let weft = Weft::start(&shards);
     let mut side = Side::new(weft.client(), weft.client());
-    for number in 0..100 {
-        side.client.must_ok(&format!("SET {{t}}{number} {{t}}{}", number + 1));
-    }
-    let copies = || shards.servers().iter().map(|server| server.calls("restore")).sum::<usize>();
-    // A long search gives up.
-    side.client.must_int(&["EVAL", FOLLOW, "1", "{t}0", "100"], 1);
-    assert!(copies() < 100, "{}", copies());
-    for count in 2..40 {
-        side.client.must_int(&["EVAL", FOLLOW, "1", "{t}99", "1"], count);
-    }
-    let before = copies();
-    side.client.must_int(&["EVAL", FOLLOW, "1", "{t}99", "1"], 40);
-    assert_eq!(copies(), before);
+    let mut direct = shards.servers()[shards.shard_of("{t}")].client();
+    direct.must_int(&["PUBLISH", CHANNEL, "begin"], 1);
+    side.client.must_ok("SET {t}a 1");
+    assert_eq!(side.events(&["t"]), ["{t}a set"]);
+
+    let published = || shards.servers().iter().map(|server| server.calls("publish")).sum::<usize>();
+    let before = published();
+    side.client.must_err(&["PUBLISH", CHANNEL, "begin"], "ERR");
+    side.client.call(&["EVAL", "redis.call('PUBLISH', '_' .. ARGV[1], 'begin')", "1", "{t}", &CHANNEL[1..]]);
+    assert_eq!(published(), before);
+}
+
+#[test]
+fn a_script_runs_on_copies_if_it_may_not_announce_its_undo() {
+    let shards = Shards::fixed_with(Flavor::main(), 2, &EVENTS);
+    shards.servers().iter().for_each(|server| server.client().must_ok("ACL SETUSER default -publish"));
+    let weft = Weft::start(&shards);
+    let mut side = Side::new(weft.client(), weft.client());
+    let [near, far] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+    let list = format!("{{{near}}}list");
+    side.client.must_int(&straying(&list, &far)[..], 0);
+    assert_eq!(side.events(&[&near]), [format!("{list} rpush")]);
 }
 
 #[test]
@@ -321,7 +399,7 @@ fn a_lone_script_has_its_own_events_across_shards_and_wherever_earlier_calls_hav
     let [near, far] = [0, 1].map(|shard| shards.key_on(shard, "k"));
     let tags = [near.as_str(), far.as_str()];
     let script = "local key = cjson.decode(ARGV[1]) redis.call('GET', key) redis.call('SETEX', key, 100, 1) return redis.call('DEL', key)";
-    // The first call needs copies, so the second one begins on copies too.
+    // Only the first call needs copies.
     for key in [&far, &near] {
         side.client.must_int(&["EVAL", script, "1", &near, &format!("{key:?}")], 1);
         assert_eq!(side.events(&tags), ["set", "expire", "del"].map(|event| format!("{key} {event}")));

@@ -87,8 +87,7 @@ impl Executor {
 
     /// Runs a call on copies although one participant has its keys. It may not need them.
     async fn begin_on_copies(&self, mut run: Run) -> Result<Bytes, ExecError> {
-        run.script.count_run();
-        match self.try_on_copies(run.routed.clone().into()).await {
+        match self.compute(run.routed.clone().into()).await {
             Err(error) if may_work_in_place(&error) => run.occasion = Occasion::Retry,
             reply => return reply,
         }

@@ -263,11 +263,12 @@ impl Hub {
         entry.post = post;
     }
 
-    /// Subscribes to the notices of echoes at each node of a cluster, while any topic may have notifications.
+    /// Subscribes to the notices of echoes and of undone scripts at each shard, while any topic may have notifications.
     fn listen_for_notices(&self) {
         let mut echoes = self.echoes.borrow_mut();
-        let is_needed = echoes.has_topics() && self.upstreams.map().mode() == Mode::Cluster;
-        echoes.listen_at(if is_needed { self.all_subscribers() } else { Homes::new() });
+        // A single server undoes no script, and a script that runs there unchanged could forge a notice.
+        let homes = if echoes.has_topics() && !self.upstreams.map().is_one_server() { self.all_subscribers() } else { Homes::new() };
+        echoes.listen_at(homes);
     }
 
     /// The connections to all shards, in their order.

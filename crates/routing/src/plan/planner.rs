@@ -64,6 +64,9 @@ impl Planner<'_> {
             }
             Handling::Transaction if spec.name == "watch" => self.watch(pending),
             Handling::Transaction if spec.name == "exec" => Ok(Plan::Exec(pending)),
+            Handling::PubSub if spec.name == "publish" && pending.request.arg(1).starts_with(route::MARKER_PREFIX.as_bytes()) => {
+                Err(Refusal::new(pending, error_reply::MARKER_CHANNEL.to_owned()))
+            }
             Handling::Transaction | Handling::Local | Handling::PubSub => Ok(Plan::Proxy(pending)),
             Handling::AnyShard => Ok(Plan::AnyShard(pending)),
             Handling::Everywhere | Handling::Keyspace(_) | Handling::Learnt(Scope::Index | Scope::Shard) => Ok(Plan::AllShards(pending)),

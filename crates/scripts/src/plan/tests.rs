@@ -236,15 +236,10 @@ fn a_call_that_counts_receivers_publishes_only_on_copies() {
 }
 
 #[test]
-fn a_call_whose_undo_subscribers_could_hear_runs_on_copies() {
-    for (case, way) in [
-        (Case::new(ROAMING, "1 {a}"), CallWay::OnCopies),
-        (Case::new(ROAMING, "1 {a}").on(Occasion::WholeTransaction), CallWay::OnCopies),
-        (Case::new(ROAMING, "1 {a}").on(Occasion::Retry), CallWay::Sandboxed),
-        (Case::new("return redis.call('GET', redis.call('GET', KEYS[1]))", "1 a"), CallWay::Sandboxed),
-        (Case::new(PUBLISHING, "1 a"), CallWay::Sandboxed),
-        (Case::new(PROVEN, "1 a"), CallWay::Guarded),
-    ] {
-        assert_eq!(Case { is_heard: true, ..case }.way(), way);
+fn a_call_that_subscribers_may_hear_begins_in_place_whatever_earlier_calls_did() {
+    for case in [Case::new(ROAMING, "1 a"), Case::new(ROAMING, "1 a").after_roaming()] {
+        let plan = Case { is_heard: true, ..case }.plan();
+        assert_eq!(plan.way, CallWay::Sandboxed);
+        assert!(plan.options.contains(Options::IS_HEARD));
     }
 }

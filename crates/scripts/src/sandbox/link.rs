@@ -24,6 +24,7 @@ use std::sync::OnceLock;
 
 use weft_redis::command::{self, Touch, Writes};
 use weft_redis::resp::error_reply::{self, acl};
+use weft_routing::route::MARKER_PREFIX;
 use weft_routing::slot_map::Mode;
 use weft_settings::affinity::Affinity;
 use weft_txn::protocol::linker::{Linker, MEMBERS, SCANS};
@@ -78,8 +79,9 @@ impl Scope {
     fn constant(self, name: &str) -> String {
         match name {
             "affinity" => AFFINITY.to_owned(),
-            // weft hides script calls that spell this prefix out from MONITOR.
-            "internal" => r"'\95_weft:'".to_owned(),
+            "internal" => escaped("__weft:"),
+            "markers" => escaped(MARKER_PREFIX),
+            "own_channel" => escaped(error_reply::MARKER_CHANNEL),
             "is_single_server" => matches!(self, Self::Alone | Self::Shared).to_string(),
             "is_shared" => (self == Self::Shared).to_string(),
             "about_all_keys" => set_of(command::script::ABOUT_ALL_KEYS),
@@ -132,6 +134,11 @@ fn quoted(text: &str) -> String {
     format!("[[{text}]]")
 }
 
+/// A Lua string that does not spell out the prefix of weft's names. weft hides script calls that do from MONITOR.
+fn escaped(text: &str) -> String {
+    format!("\"{}\"", text.replace("__weft:", r"\95_weft:"))
+}
+
 fn set_of(names: &[&str]) -> String {
     format!("{{ {} }}", Vec::from_iter(names.iter().map(|name| format!("{name} = true"))).join(", "))
 }
@@ -169,6 +176,7 @@ const LIBRARIES: &[&str] = &[
     include_str!("lua/lib/undo.lua"),
     include_str!("lua/lib/undo_consumers.lua"),
     include_str!("lua/lib/undo_elements.lua"),
+    include_str!("lua/lib/undo_events.lua"),
     include_str!("lua/lib/undo_keys.lua"),
     include_str!("lua/lib/undo_lists.lua"),
     include_str!("lua/lib/undo_restore.lua"),

@@ -11,8 +11,9 @@
 //! | `+pttl` | EXEC after WATCH is refused, and so is XREADGROUP across shards. |
 //! | `+wait` | If the shard has replicas, its cross-shard transactions are refused, unless `transactions.wait_replicas` is 0. |
 //! | `+publish`, `+subscribe` | In a cluster, transactions wait for up to eight seconds when a replica goes silent. |
+//! | `+publish` | Unproven scripts that write run on copies while a client may get their keyspace notifications. |
 //! | `+blmpop`, `+bzmpop`, `+lmove`, `+rpoplpush` | On a full Redis 7.0, a blocking pop in a transaction gets `OOM`, or keeps its locks until there is memory. |
-//! | the channels `__weft:n1:*` | PUBSUB NUMSUB counts each worker's subscribers as one. In a cluster, a client's message on a channel of keyspace notifications arrives once per primary. |
+//! | the channels `__weft:n1:*` | PUBSUB NUMSUB counts each worker's subscribers as one, and these hear of undone scripts. In a cluster, a client's message on a channel of keyspace notifications arrives once per primary. |
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -20,7 +21,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub const RIGHTS: &str = "asking bgsave client|setname cluster|slots command|info config|get dbsize del discard dump echo eval evalsha \
     exec exists flushall flushdb get getdel getrange hdel hexists hget hgetall hkeys hlen hrandfield hset \
     info keys lindex linsert llen lmpop lpop lpos lpush lrange lrem lset memory|usage mset msetnx multi \
-    object|encoding persist pexpire pexpireat pexpiretime ping pttl pubsub|numsub randomkey rename restore rpop rpush sadd \
+    object|encoding persist pexpire pexpireat pexpiretime ping pttl publish pubsub|numsub randomkey rename restore rpop rpush sadd \
     scan scard script|load select set setrange sismember smembers smismember smove sort_ro srandmember srem \
     sscan strlen time type unlink unwatch watch xack xadd xclaim xdel xgroup|create xinfo|stream xlen xpending \
     xrange xrevrange xsetid xtrim zadd zcard zcount zmpop zpopmax zpopmin zrange zrangebyscore zrem zscore";

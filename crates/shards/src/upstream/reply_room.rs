@@ -134,12 +134,18 @@ pub fn within<F: Future>(room: Rc<dyn ReplyRoom>, task: F) -> impl Future<Output
 /// unless the budget is used up already. It cannot wait for room, which those clients may hold. So the caller limits the number of such tasks.
 pub async fn for_others<F: Future>(bytes: usize, task: F) -> F::Output {
     let Some(room) = OTHERS.with_borrow(Clone::clone) else { return task.await };
-    let _taken = (bytes > 0 && room.take_spare(bytes)).then(|| Taken { room: Rc::clone(&room), bytes });
+    let _taken = (bytes > 0).then(|| take_spare(bytes));
     within(room, task).await
 }
 
+/// Takes `bytes` from the room for others, if they fit into the budget.
+pub(super) fn take_spare(bytes: usize) -> Option<Taken> {
+    let room = OTHERS.with_borrow(Clone::clone)?;
+    room.take_spare(bytes).then(|| Taken { room, bytes })
+}
+
 /// Room that is given back when this is dropped.
-struct Taken {
+pub(super) struct Taken {
     room: Rc<dyn ReplyRoom>,
     bytes: usize,
 }

@@ -37,19 +37,7 @@ pub(super) type Computed = Result<(Executed, Notes), ExecError>;
 impl Executor {
     /// Runs one `command` on copies.
     pub(crate) async fn compute(&self, command: CrossShardCommand) -> Result<Bytes, ExecError> {
-        self.compute_by(Search::default(), command).await
-    }
-
-    /// The same for a script that could as well run in place. While it keeps to its groups, it gives up if it finds many keys,
-    /// or if its commit would send other keyspace notifications than its commands.
-    pub(crate) async fn try_on_copies(&self, command: CrossShardCommand) -> Result<Bytes, ExecError> {
-        let mut search = Search::default();
-        search.is_optional = true;
-        self.compute_by(search, command).await
-    }
-
-    async fn compute_by(&self, search: Search, command: CrossShardCommand) -> Result<Bytes, ExecError> {
-        match self.services.compute(search, vec![command], &mut None, self).await? {
+        match self.services.compute(Search::default(), vec![command], &mut None, self).await? {
             Executed::Replies(mut replies) => replies.pop().ok_or(ExecError::Unreachable),
             // Nothing is watched.
             Executed::WatchBroken => Err(ExecError::LockWait),
@@ -208,21 +196,12 @@ impl Services {
             if let Err(error) = Box::pin(self.give_all(search, commands)).await {
                 break Some(Err(error));
             }
-            if search.is_optional && has_found_keys && self.has_many_keys_of_groups(&commands[0], runs) {
-                break Some(Err(ExecError::Rejected(error_reply::undeclared_limit(OPTIONAL_KEYS_MAX))));
-            }
             if search.may_group() && has_found_keys && !search.try_latch(commands).await {
                 break None;
             }
         };
         Box::pin(search.release()).await;
         computed
-    }
-
-    /// Whether `command` has found so many keys in these `runs`, and no foreign one, that it should rather run in place.
-    fn has_many_keys_of_groups(&self, command: &CrossShardCommand, runs: u32) -> bool {
-        let is_slow = runs > OPTIONAL_RUNS_MAX || command.hidden > OPTIONAL_KEYS_MAX;
-        is_slow && command.could_run_in_place(self.upstreams.map().affinity())
     }
 
     /// Records how `commands` have fared: for the counters, for WAIT, and for the next calls of their scripts.
@@ -359,10 +338,6 @@ fn too_many_keys(max: usize) -> ExecError {
     Limit::UndeclaredKeys.log();
     ExecError::Rejected(error_reply::undeclared_limit(max))
 }
-
-/// A script that could run in place stays on copies for so many runs and keys of its groups.
-const OPTIONAL_RUNS_MAX: u32 = 8;
-const OPTIONAL_KEYS_MAX: usize = 64;
 
 /// After so many runs, subscribers are counted although a script still lacks keys.
 const RUNS_BEFORE_COUNTING: u64 = 8;

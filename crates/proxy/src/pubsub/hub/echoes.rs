@@ -67,10 +67,10 @@ impl Echoes {
     /// Subscribes to notices at `homes`, and nowhere else.
     pub(super) fn listen_at(&mut self, homes: Homes) {
         for left in self.homes.iter().filter(|home| !is_among(home, &homes)) {
-            left.listen(Topic::echo_notices(), 0);
+            left.listen_for_notices(false);
         }
         for new in homes.iter().filter(|home| !is_among(home, &self.homes)) {
-            new.listen(Topic::echo_notices(), 1);
+            new.listen_for_notices(true);
         }
         self.homes = homes;
     }

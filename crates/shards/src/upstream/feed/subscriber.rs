@@ -15,6 +15,7 @@
 //! A subscriber can send AUTH only in RESP3. So with a password the connection asks for that, and goes on in RESP2 if the server refuses.
 
 mod topic;
+mod undo;
 
 use std::cell::RefCell;
 use std::collections::{HashMap, VecDeque};
@@ -29,6 +30,7 @@ use weft_redis::slot::Slot;
 use weft_settings::config::Credentials;
 
 pub use self::topic::{Topic, TopicKind};
+use self::undo::{HeldMessage, Notice};
 use super::listener_conn::{self, ListenerConn, Listens};
 use crate::upstream::conn::link::Link;
 
@@ -52,6 +54,8 @@ pub struct Subscriber {
     state: RefCell<State>,
     complaints: Seldom,
     credentials: Credentials,
+    is_clustered: bool,
+    undo_notices: Topic,
 }
 
 #[derive(Default)]
@@ -76,6 +80,8 @@ struct State {
     /// How many PINGs were sent, and how many of them are answered or lost with their connection.
     pings: u64,
     pongs: u64,
+    /// While a script runs that may be undone: the messages that it has caused ([`undo`]).
+    held: Option<Vec<HeldMessage>>,
 }
 
 /// A place among the messages of a [`Subscriber`].
@@ -121,12 +127,15 @@ enum Refusal {
 impl Subscriber {
     /// A connection along `link`, made when the first topic is wanted. Its task ends after [`close`](Self::close).
     pub fn open(link: Link, sink: Rc<dyn MessageSink>) -> Rc<Self> {
+        let is_clustered = link.handshake.is_clustered;
         let this = Rc::new(Self {
             sink,
             wire: ListenerConn::default(),
             state: RefCell::default(),
             complaints: Seldom::default(),
             credentials: link.handshake.credentials.clone(),
+            is_clustered,
+            undo_notices: Topic::undo_notices(if is_clustered { &link.handshake.shard } else { "" }),
         });
         tokio::task::spawn_local(listener_conn::run(Rc::clone(&this), link));
         this
@@ -154,6 +163,14 @@ impl Subscriber {
         self.advance(&mut state, topic);
         drop(state);
         self.wire.wake();
+    }
+
+    /// Subscribes to the notices that tell true keyspace notifications from others, or unsubscribes.
+    pub fn listen_for_notices(&self, is_wanted: bool) {
+        self.listen(&self.undo_notices, is_wanted.into());
+        if self.is_clustered {
+            self.listen(Topic::echo_notices(), is_wanted.into());
+        }
     }
 
     /// Ready when the server has confirmed `topic` for so many `clients`, or for all that are left.
@@ -247,6 +264,10 @@ impl Subscriber {
     /// for the time since the answer was due. Must be called regularly.
     pub fn check_timeouts(&self, now: Instant, is_lost: impl FnOnce(Instant) -> bool) {
         self.withdraw(now);
+        // A script that was killed sends no outcome. The answer to a PING shows that it has ended.
+        if self.state.borrow().awaits_only_script() {
+            self.fence();
+        }
         let has_pinged = self.wire.check_timeouts(now, is_lost);
         let mut state = self.state.borrow_mut();
         if has_pinged {
@@ -373,8 +394,42 @@ impl Subscriber {
         true
     }
 
+    /// Takes in the message in `frame`, which has these `parts`. False if it is malformed.
+    fn take_message(&self, topic: &Topic, frame: &Bytes, parts: &[Bytes]) -> bool {
+        let is_notice = *topic == self.undo_notices;
+        if !is_notice && self.state.borrow().held.is_none() {
+            self.sink.message(self, topic, frame);
+            return true;
+        }
+        let [.., channel, text] = parts else { return false };
+        let (Some(channel), Some(text)) = (bulk_text(channel), bulk_text(text)) else { return false };
+        if is_notice {
+            self.take_notice(&Notice::parse(&text));
+        } else if let Some(message) = HeldMessage::new(topic, frame, &channel, &text) {
+            self.state.borrow_mut().held.get_or_insert_default().push(message);
+        } else {
+            // Without room, a true notification must not be lost for the sake of a false one.
+            self.take_notice(&Notice::Kept);
+            self.sink.message(self, topic, frame);
+        }
+        true
+    }
+
+    /// Passes on those held messages that are true after `notice`.
+    fn take_notice(&self, notice: &Notice) {
+        let next = matches!(notice, Notice::Begin).then(Vec::new);
+        let held = std::mem::replace(&mut self.state.borrow_mut().held, next);
+        for message in held.into_iter().flatten().filter(|message| message.is_expiry || !matches!(notice, Notice::Undone)) {
+            self.sink.message(self, &message.topic, &message.frame);
+        }
+    }
+
     /// Takes in one frame. False when a subscriber does not expect it.
     fn understands(&self, frame: &Bytes) -> bool {
+        // A server answers a request during a script only with BUSY.
+        if self.state.borrow().held.is_some() && !is_message(frame) && !frame.starts_with(b"-BUSY") {
+            self.take_notice(&Notice::Kept);
+        }
         if self.state.borrow_mut().due.pop_front_if(|due| matches!(due, Due::Hello)).is_some() {
             return true;
         }
@@ -389,10 +444,10 @@ impl Subscriber {
         let (Some(word), Some(name)) = (parts.first().and_then(bulk_text), parts.get(1).and_then(bulk_text)) else { return false };
         let heard = |kind| Topic { kind, name: name.clone() };
         match &word[..] {
-            b"message" => self.sink.message(self, &heard(TopicKind::Channel), frame),
+            b"message" => return self.take_message(&heard(TopicKind::Channel), frame, &parts),
             // A beacon of the control plane, or the notice of an echo.
             b"pmessage" if parts.get(2).and_then(bulk_text).is_some_and(|name| Topic { kind: TopicKind::Channel, name }.is_marker()) => {}
-            b"pmessage" => self.sink.message(self, &heard(TopicKind::Pattern), frame),
+            b"pmessage" => return self.take_message(&heard(TopicKind::Pattern), frame, &parts),
             b"smessage" => self.sink.message(self, &heard(TopicKind::Shard), frame),
             b"subscribe" | b"unsubscribe" => return self.confirm(&heard(TopicKind::Channel), word == "subscribe"),
             b"psubscribe" | b"punsubscribe" => return self.confirm(&heard(TopicKind::Pattern), word == "psubscribe"),
@@ -415,6 +470,10 @@ impl State {
             self.due.shrink_to(DUE_KEPT);
         }
         Some(change)
+    }
+
+    fn awaits_only_script(&self) -> bool {
+        self.held.is_some() && self.due.is_empty()
     }
 
     fn note_ping(&mut self) {
@@ -477,6 +536,11 @@ impl Listens for Subscriber {
         self.sink.interrupted(self, &lost);
         self.sink.answered();
     }
+}
+
+/// Whether `frame` is a message on a channel or a pattern.
+fn is_message(frame: &[u8]) -> bool {
+    frame.starts_with(b"*3\r\n$7\r\nmessage\r\n") || frame.starts_with(b"*4\r\n$8\r\npmessage\r\n")
 }
 
 /// The text of a bulk string.

@@ -81,6 +81,7 @@ function general.open(run, policy)
   -- weft publishes the noted messages where all subscribers are. A script that may use the reply comes here only on copies.
   local function publish(name, args)
     local channel, text = word(args, 2), word(args, 3)
+    if find(tostring(channel), constant.markers, 1, true) == 1 then return { err = constant.own_channel } end
     if is_in_place then policy.note(name, args, 3, { run.notes }) end
     notes.add(run, name, channel, text)
     return find(run.options, constant.counts_receivers, 1, true) and policy.survey(name, args, 3) or 1

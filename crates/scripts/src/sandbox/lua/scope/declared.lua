@@ -1,7 +1,7 @@
 -- For a script that runs where its keys are, on the keys themselves. It may use the keys that it declares, and those of their groups, which
 -- are at the same place. ARGV holds weft's argument, then the client's. `affinity` defines the groups.
 local argument, constant, general = require('argument'), require('constant'), require('general')
-local replication, undo = require('replication'), require('undo')
+local replication, undo, undo_events = require('replication'), require('undo'), require('undo_events')
 local scope = {}
 
 -- The policy for `general.lua`. It adds `keys` to the set `declared`. A proven call has no `open_undo_log`.
@@ -67,6 +67,9 @@ function scope.policy(run, keys, declared, open_undo_log)
     if not open_undo_log then return end
     local _, open_ways = open_undo_log()
     open_ways().take_back()
+    if run.undo_channel then
+      undo_events.finish(run, 'undone')
+    end
   end
   return policy
 end
@@ -87,6 +90,10 @@ function scope.open(run, described)
   local function open_undo_log()
     if not note_write then
       note_write, open_ways = undo.open(run)
+      if find(run.options, constant.is_heard, 1, true) then
+        -- If subscribers would hear of an undo, the script has to run on copies.
+        if not undo_events.begin(run) then note_write = function() return false end end
+      end
     end
     if run.repl and not run.undo_repl then
       note_write = replication.tracked(run, note_write, select(2, open_ways()))
@@ -137,6 +144,9 @@ function scope.open(run, described)
     if not run.handler then return script() end
     local has_returned, result = xpcall(script, run.handler)
     if run.undo_ways then run.undo_ways.drop() end
+    if run.undo_channel then
+      undo_events.finish(run, 'kept')
+    end
     if has_returned then return result end
     -- SCRIPT KILL strikes again in the next function, which must not be the handler.
     argument.is_internal('')

@@ -14,6 +14,7 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use weft_redis::slot::Slot;
+use weft_routing::route::MARKER_PREFIX;
 
 /// The three separate namespaces of subscriptions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -36,7 +37,7 @@ pub struct Topic {
 }
 
 impl Topic {
-    /// Whether this is a marker, which clients may neither see nor subscribe to.
+    /// Whether this is a marker, which clients may neither see nor use.
     pub fn is_marker(&self) -> bool {
         self.kind != TopicKind::Pattern && self.name.starts_with(MARKER_PREFIX.as_bytes())
     }
@@ -65,6 +66,11 @@ impl Topic {
         &TOPIC
     }
 
+    /// The channel on which scripts tell whether their writes stay. In a cluster, `node` is the ID of their server, and otherwise empty.
+    pub(super) fn undo_notices(node: &str) -> Self {
+        Self { kind: TopicKind::Channel, name: format!("{MARKER_PREFIX}undo:{node}").into() }
+    }
+
     /// The command that changes a connection's subscriptions for this topic from `granted` to `asked`.
     pub(super) fn change(&self, granted: u32, asked: u32) -> Vec<Bytes> {
         let command = match (self.kind, asked > granted) {
@@ -81,6 +87,3 @@ impl Topic {
         std::iter::once(Bytes::from_static(command.as_bytes())).chain((low + 1..=high).rev().map(name)).collect()
     }
 }
-
-/// Wefts add up each other's markers, so another form of them needs another prefix.
-const MARKER_PREFIX: &str = "__weft:n1:";
