@@ -132,7 +132,8 @@ fn a_script_cannot_pass_its_own_error_off_as_a_refusal() {
     let outbox = Outbox::before(server.address());
     let script = "redis.call('INCR', KEYS[1]) return redis.error_reply('ERR sold out; nothing was applied')";
     let id = outbox.insert(&format!(r#"[["EVAL", "{script}", 1, "count"]]"#));
-    outbox.relay("").must_log("a command has failed");
+    let relay = outbox.relay("");
+    relay.must_log("a command has failed");
     outbox.sql.must_become(&format!("SELECT state FROM weft_outbox_log WHERE id = {id}"), "failed");
 }
 
