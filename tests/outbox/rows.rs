@@ -4,6 +4,9 @@ use super::postgres::Postgres;
 use super::{Lists, Outbox, insertion, plain, usual};
 use crate::support::{Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Server, Shards, Way, Weft, eventually};
 
+/// The last statement of a killed relay may still be running. It locks the state first, so the other order could deadlock.
+const START_ANEW: &str = "TRUNCATE weft_outbox_state, weft_outbox_log";
+
 #[test]
 fn bad_rows_fail_at_insert_or_are_kept_with_their_errors_and_hold_up_no_other() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 2);
@@ -244,7 +247,7 @@ fn a_command_that_the_server_lacks_is_skipped_whatever_bytes_its_error_repeats()
     let mut outbox = Outbox::before(server.address());
     for (redis, mut client) in [(server.address(), server.client()), (weft.address(), weft.client())] {
         outbox.redis = redis.to_string();
-        outbox.sql.run("TRUNCATE weft_outbox_log, weft_outbox_state");
+        outbox.sql.run(START_ANEW);
         let bad = outbox.insert(r#"[["PFADD", "secret", {"base64": "/w=="}]]"#);
         outbox.insert(r#"[["SET", "k", "v"]]"#);
         let _relay = outbox.relay("");
@@ -276,7 +279,7 @@ fn a_row_may_select_databases_and_the_next_begins_in_that_of_the_url() {
     let [a, b] = &lists.0;
     for (redis, mut client) in [(weft.address(), weft.client()), (server.address(), server.client())] {
         outbox.redis = format!("redis://{redis}/2");
-        outbox.sql.run("TRUNCATE weft_outbox_log, weft_outbox_state");
+        outbox.sql.run(START_ANEW);
         outbox.insert(&format!(r#"[["RPUSH", "{a}", 1], ["RPUSH", "{b}", 1], ["SELECT", 0], ["RPUSH", "{a}", 7], ["RPUSH", "{b}", 7]]"#));
         outbox.insert(&format!(r#"[["SELECT", 99], ["RPUSH", "{a}", 0]]"#));
         lists.insert(&outbox.sql, 2..=2);
