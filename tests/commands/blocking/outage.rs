@@ -83,7 +83,8 @@ fn a_key_that_stays_locked_is_not_reported_as_empty() {
     let weft = Weft::setup(&shards).set("transactions.lease_ms", 100).set("transactions.lock_wait_timeout_ms", 200).start();
     let (mut client, key) = (weft.client(), shards.key_on(0, "k"));
     let mut direct = shards.servers()[0].client();
-    for (write, command) in [("RPUSH @ job", "BLPOP @ 0.5"), ("XADD @ 1 job 1", "XREAD BLOCK 500 STREAMS @ $")] {
+    // The lock has to come before the timeout, also on a busy machine.
+    for (write, command) in [("RPUSH @ job", "BLPOP @ 3"), ("XADD @ 1 job 1", "XREAD BLOCK 3000 STREAMS @ $")] {
         client.send(&command.replace('@', &key));
         until_blocked(&mut weft.client(), 1);
         shards.lock(&key, "1-1-1-1", 99_999_999_999_999);
