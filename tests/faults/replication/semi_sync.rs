@@ -195,7 +195,8 @@ fn a_failover_behind_an_address_to_a_silent_replica_tears_nothing() {
     let mut shards = unreplicated();
     let (lag, replica) = replica(&shards, &[]);
     let address = FaultProxy::start(shards.servers()[0].address());
-    let setup = Weft::setup(&shards).through(&address, &shards.servers()[0]).set("transactions.wait_lag_ms", 500);
+    // One transaction waits from the silence of the replica until after the failover.
+    let setup = Weft::setup(&shards).through(&address, &shards.servers()[0]).set("transactions.patience_ms", 15_000);
     let (mut weft, keys) = (setup.clone().start(), keys(&shards, 2, "k"));
     transfer(&mut weft.client(), &keys);
     lag.set(FOR_EVER);
