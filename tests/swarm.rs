@@ -12,6 +12,7 @@
 //! | a request on keys of its own at a healthy shard gets one Redis's reply, whatever is pipelined beside it | [`fates`] |
 //! | more clients at once than a pool has room for are all served | [`herds`] |
 //! | a script that finds its keys in data that others change never gives up | [`seekers`] |
+//! | unproven scripts of one connection keep their order, with many in flight | [`workers`] |
 //! | the reply to a split write tells the truth about its parts | [`splits`] |
 //! | every request is answered within its time-outs | [`stage`] |
 //! | the writes of a client that closes without waiting apply | [`leavers`] |
@@ -56,6 +57,7 @@ mod splits;
 mod stage;
 mod tally;
 mod told;
+mod workers;
 mod world;
 
 use std::time::{Duration, Instant};

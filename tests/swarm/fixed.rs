@@ -85,6 +85,12 @@ fn scripts_find_their_keys_in_data_that_others_change() {
 }
 
 #[test]
+fn the_scripts_of_a_worker_keep_their_order_while_their_slot_moves() {
+    let tally = must_hold(&World::named(1, "Seekers,Cluster,Delay,MoveByKeys"), Length::Usual);
+    assert!(tally.ways["lasting_baton"] > 0, "no chain follows another\n{tally}");
+}
+
+#[test]
 fn the_writes_of_clients_that_leave_apply() {
     for features in ["EarlyClose,SeveralWefts,Roving,WeftStopped", "EarlyClose,Cluster,SeveralWefts,Delay,MoveByKeys"] {
         let tally = must_hold(&World::named(1, features), Length::Usual);

@@ -10,7 +10,7 @@ use crate::swarm::rig::Rig;
 use crate::swarm::stage::Stage;
 use crate::swarm::tally::{Count, Tally};
 use crate::swarm::world::{Event, Feature, World};
-use crate::swarm::{fates, herds, histories, marks, orders, seekers, splits};
+use crate::swarm::{fates, herds, histories, marks, orders, seekers, splits, workers};
 
 /// How long a world plays.
 #[derive(Clone, Copy)]
@@ -83,8 +83,15 @@ fn round<'w>(rig: &mut Rig<'w>, stage: Stage<'w>, programs: Option<&mut orders::
             timeline
         }
         None if stage.world.has(Feature::Seekers) => {
-            let (record, timeline) = perform(rig, &stage, tally, || seekers::play(&stage));
-            check(&stage, || seekers::judge(&record?, &stage, rig, tally).err());
+            let (records, timeline) = perform(rig, &stage, tally, || {
+                std::thread::scope(|scope| {
+                    let worker = scope.spawn(|| workers::play(&stage));
+                    (seekers::play(&stage), worker.join().expect("a client does not fail"))
+                })
+            });
+            let (sought, worked) = records.unzip();
+            check(&stage, || seekers::judge(&sought?, &stage, rig, tally).err());
+            check(&stage, || workers::judge(&worked?, &stage, tally).err());
             timeline
         }
         None if stage.world.has(Feature::EarlyClose) => {

@@ -96,7 +96,7 @@ pub(crate) fn judge(Record(prefix, calls): &Record, stage: &Stage<'_>, rig: &Rig
 }
 
 /// `None` for an error that no fault of this world explains. No fault explains the end of a search.
-fn outcome(reply: Option<&Reply>, stage: &Stage<'_>) -> Option<Outcome> {
+pub(super) fn outcome(reply: Option<&Reply>, stage: &Stage<'_>) -> Option<Outcome> {
     match reply {
         None => Some(Outcome::Unknown),
         Some(Reply::Error(text)) => told::outcome(text).filter(|_| !stage.world.is_faultless()),

@@ -70,7 +70,7 @@ pub(crate) enum Feature {
 
     /// The clients record long histories in place of short programs.
     Histories,
-    /// The clients call scripts that find their keys, in place of short programs.
+    /// The clients call scripts that find their keys, in place of short programs. One keeps many in flight.
     Seekers,
     /// The clients write and close without waiting, in place of short programs.
     EarlyClose,
