@@ -271,6 +271,72 @@ fn an_expiry_during_an_undone_run_is_heard() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
+fn a_hash_that_expires_during_an_undone_run_is_heard() {
+    const SCRIPT: &str = "redis.call('SET', KEYS[1], 1) redis.call('HGET', KEYS[2], 'f') redis.call('GET', cjson.decode(ARGV[1]))";
+    let shards = Shards::fixed_with(Flavor::Redis8, 2, &EVENTS);
+    let weft = Weft::start(&shards);
+    let [near, far] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+    let hash = format!("{{{near}}}hash");
+    let mut direct = shards.servers()[0].client();
+    direct.must_ok("DEBUG SET-ACTIVE-EXPIRE 0");
+    direct.must_int(&format!("HSETEX {hash} PX 5 FIELDS 1 f 1"), 1);
+    direct.must_ok("DEBUG SLEEP 0.01");
+    let mut side = Side::new(weft.client(), weft.client());
+    side.client.must_nil(&["EVAL", SCRIPT, "2", &near, &hash, &format!("{far:?}")]);
+    let events = side.events(&[&near]);
+    assert!(events.contains(&format!("{hash} del")), "{events:?}");
+}
+
+#[test]
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
+fn an_expiry_that_an_undone_run_has_caused_is_not_heard() {
+    const SCRIPT: &str = "redis.call('EXPIRE', KEYS[1], 0) redis.call('GET', cjson.decode(ARGV[1]))";
+    let shards = Shards::fixed_with(Flavor::Valkey, 2, &["--notify-keyspace-events", "Ex"]);
+    let weft = Weft::start(&shards);
+    let [near, far] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+    let last = format!("{{{near}}}last");
+    let (mut client, mut listener) = (weft.client(), weft.client());
+    listener.call("SUBSCRIBE __keyevent@0__:expired");
+    client.must_ok(&["MSET", &near, "1", &last, "1"]);
+    client.must_nil(&["EVAL", SCRIPT, "1", &near, &format!("{far:?}")]);
+    client.must_int(&["EXPIRE", &last, "0"], 1);
+    for key in [&near, &last] {
+        assert_eq!(listener.receive(), Reply::array(["message", "__keyevent@0__:expired", key]));
+    }
+}
+
+#[test]
+fn a_message_that_comes_during_an_undone_run_is_heard() {
+    let shards = Shards::fixed_with(Flavor::main(), 2, &EVENTS);
+    let weft = Weft::start(&shards);
+    let mut listener = weft.client();
+    listener.call("PSUBSCRIBE *");
+    let mut direct = shards.servers()[0].client();
+    direct.must_ok("MULTI");
+    for [channel, text] in [["__weft:n1:undo:", "begin"], ["news", "first"], ["__weft:n1:undo:", NOTHING_UNDONE]] {
+        direct.must_queue(&["PUBLISH", channel, text]);
+    }
+    direct.call("EXEC");
+    direct.call("PUBLISH news second");
+    assert_eq!(listener.receive(), Reply::array(["pmessage", "*", "news", "first"]));
+}
+
+#[test]
+fn the_undo_of_more_writes_than_the_budget_has_room_for_is_not_heard() {
+    const SCRIPT: &str = "for _ = 1, 20000 do redis.call('INCR', KEYS[1]) end redis.call('GET', cjson.decode(ARGV[1]))";
+    let shards = Shards::fixed_with(Flavor::main(), 2, &EVENTS);
+    let weft = Weft::setup(&shards).set("limits.clients_bytes_max", 1 << 20).start();
+    let mut side = Side::new(weft.client(), weft.client());
+    let [near, far] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+    assert!(matches!(side.client.call(&["EVAL", SCRIPT, "1", &near, &format!("{far:?}")]), Reply::Error(_)));
+    assert_eq!(side.events(&[&near]), Vec::<String>::new());
+}
+
+/// The notice of an undone run that has written no key.
+const NOTHING_UNDONE: &str = "*0\r\n";
+
+#[test]
 fn the_undo_at_one_node_hides_no_event_of_another() {
     let shards = Shards::start_with(Mode::Cluster, Flavor::main(), 2, &EVENTS);
     let weft = Weft::start(&shards);
@@ -285,7 +351,7 @@ fn the_undo_at_one_node_hides_no_event_of_another() {
     };
     announce("begin");
     side.client.must_ok(&["SET", &far, "1"]);
-    announce("undone");
+    announce(NOTHING_UNDONE);
     assert_eq!(side.events(&[&far]), [format!("{far} set")]);
 }
 

@@ -26,13 +26,13 @@ use std::task::{Poll, Waker};
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use weft_redis::resp::{Proto, elements};
+use weft_redis::resp::Proto;
 use weft_redis::slot::Slot;
 use weft_routing::route::is_hidden;
 use weft_routing::slot_map::Mode;
 use weft_settings::config::Config;
 use weft_shards::topology::Topology;
-use weft_shards::upstream::{MessageSink, Subscriber, Topic, TopicKind, Upstreams, bulk_text};
+use weft_shards::upstream::{MessageSink, Published, Subscriber, Topic, TopicKind, Upstreams};
 
 use self::echoes::Echoes;
 use self::leaving::Leaver;
@@ -318,20 +318,6 @@ impl Hub {
 
     fn wake(&self) {
         self.waiting.take().into_iter().for_each(Waker::wake);
-    }
-}
-
-/// The last two parts of a message.
-struct Published {
-    channel: Bytes,
-    text: Bytes,
-}
-
-impl Published {
-    fn of(frame: &Bytes) -> Option<Self> {
-        let parts = elements(frame).ok()??;
-        let [.., channel, text] = &parts[..] else { return None };
-        Some(Self { channel: bulk_text(channel)?, text: bulk_text(text)? })
     }
 }
 

@@ -36,7 +36,7 @@ pub struct Circumstances<'a> {
     pub user: Option<&'a User>,
     /// How many keys a script may use that it does not declare.
     pub undeclared_keys_max: usize,
-    /// A client may get keyspace notifications of writes.
+    /// A client may get keyspace notifications.
     pub is_heard: bool,
     /// What the call is a part of.
     pub occasion: Occasion,

@@ -22,7 +22,7 @@ bitflags! {
         const EXPECTS_COPIES = letter(b'r');
         /// In place: it provably keeps to its keys and their groups, and needs no undo log.
         const IS_PROVEN = letter(b'k');
-        /// In place: a client may get keyspace notifications of its writes. So it tells the wefts whether these stay.
+        /// In place: a client may get keyspace notifications. So it tells the wefts whether its writes stay.
         const IS_HEARD = letter(b'h');
 
         /// On copies: a client monitors what it calls.

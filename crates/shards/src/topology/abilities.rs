@@ -29,8 +29,8 @@ pub struct Abilities {
     pub may_notify: bool,
     /// Some server says that it sends them for writes.
     pub notifies_writes: bool,
-    /// All servers say that they send them, but only for expiries, evictions and misses.
-    pub notify_without_writes: bool,
+    /// Some server says that it sends any, if only for expiries.
+    pub notifies: bool,
     /// The clocks of two servers are [`CLOCK_TOLERANCE_MS`] or more apart.
     pub clocks_differ: bool,
 }
@@ -52,7 +52,7 @@ impl Abilities {
             expire_fields: true,
             may_notify: true,
             notifies_writes: false,
-            notify_without_writes: false,
+            notifies: false,
             clocks_differ: false,
         }
     }
@@ -73,7 +73,7 @@ impl Abilities {
             expire_fields: facts.is_empty() || facts.values().any(|facts| facts.expires_fields()),
             may_notify: facts.is_empty() || facts.values().any(|facts| !facts.probed.lacks_notifications),
             notifies_writes: facts.values().any(|facts| facts.probed.notifies_writes),
-            notify_without_writes: facts.values().all(|facts| facts.probed.notifies_without_writes),
+            notifies: facts.values().any(|facts| facts.probed.notifies_writes || facts.probed.notifies_without_writes),
             clocks_differ: clocks().max().zip(clocks().min()).is_some_and(|(latest, earliest)| latest - earliest >= CLOCK_TOLERANCE_MS),
         }
     }

@@ -134,25 +134,29 @@ pub fn within<F: Future>(room: Rc<dyn ReplyRoom>, task: F) -> impl Future<Output
 /// unless the budget is used up already. It cannot wait for room, which those clients may hold. So the caller limits the number of such tasks.
 pub async fn for_others<F: Future>(bytes: usize, task: F) -> F::Output {
     let Some(room) = OTHERS.with_borrow(Clone::clone) else { return task.await };
-    let _taken = (bytes > 0).then(|| take_spare(bytes));
+    let _taken = (bytes > 0 && room.take_spare(bytes)).then(|| Taken(bytes));
     within(room, task).await
 }
 
-/// Takes `bytes` from the room for others, if they fit into the budget.
-pub(super) fn take_spare(bytes: usize) -> Option<Taken> {
-    let room = OTHERS.with_borrow(Clone::clone)?;
-    room.take_spare(bytes).then(|| Taken { room, bytes })
-}
+/// So many bytes of the room for others. They are given back when this is dropped.
+#[derive(Default)]
+pub(super) struct Taken(usize);
 
-/// Room that is given back when this is dropped.
-pub(super) struct Taken {
-    room: Rc<dyn ReplyRoom>,
-    bytes: usize,
+impl Taken {
+    /// Takes `bytes` more. False if there is no room for them.
+    pub(super) fn grow(&mut self, bytes: usize) -> bool {
+        let fits = OTHERS.with_borrow(|room| room.as_ref().is_none_or(|room| room.take(bytes)));
+        self.0 += if fits { bytes } else { 0 };
+        fits
+    }
 }
 
 impl Drop for Taken {
     fn drop(&mut self) {
-        self.room.give_back(self.bytes);
+        // The thread may be ending.
+        if let Ok(Some(room)) = OTHERS.try_with(|room| room.borrow().clone()) {
+            room.give_back(self.0);
+        }
     }
 }
 

@@ -25,7 +25,7 @@ impl<'a> CallPlanner<'a> {
         let undeclared_keys_max = services.undeclared_keys_max();
         // A shard may hide its setting, or have got it since the last probe.
         let abilities = services.engine.shards.abilities();
-        let may_notify = abilities.notifies_writes || !abilities.notify_without_writes && services.pubsub.has_notification_subscribers();
+        let may_notify = abilities.notifies || services.pubsub.has_notification_subscribers();
         // An endpoint mixes the messages of several servers, so a script's notices would enclose those of others.
         let is_heard = may_notify && !abilities.keep_to_one_slot();
         Self { services, circumstances: Circumstances { map, deployment, user, undeclared_keys_max, is_heard, occasion } }

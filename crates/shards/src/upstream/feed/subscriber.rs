@@ -30,7 +30,7 @@ use weft_redis::slot::Slot;
 use weft_settings::config::Credentials;
 
 pub use self::topic::{Topic, TopicKind};
-use self::undo::{HeldMessage, Notice};
+use self::undo::{Held, Notice};
 use super::listener_conn::{self, ListenerConn, Listens};
 use crate::upstream::conn::link::Link;
 
@@ -80,8 +80,8 @@ struct State {
     /// How many PINGs were sent, and how many of them are answered or lost with their connection.
     pings: u64,
     pongs: u64,
-    /// While a script runs that may be undone: the messages that it has caused ([`undo`]).
-    held: Option<Vec<HeldMessage>>,
+    /// Set while a script runs that may be [undone](undo).
+    held: Option<Held>,
 }
 
 /// A place among the messages of a [`Subscriber`].
@@ -394,41 +394,33 @@ impl Subscriber {
         true
     }
 
-    /// Takes in the message in `frame`, which has these `parts`. False if it is malformed.
-    fn take_message(&self, topic: &Topic, frame: &Bytes, parts: &[Bytes]) -> bool {
-        let is_notice = *topic == self.undo_notices;
-        if !is_notice && self.state.borrow().held.is_none() {
-            self.sink.message(self, topic, frame);
-            return true;
+    /// Takes in the message in `frame`. False if it has to wait for the outcome of a script, and there is no memory for that.
+    fn take_message(&self, topic: &Topic, frame: &Bytes) -> bool {
+        if *topic == self.undo_notices {
+            return Published::of(frame).is_some_and(|notice| self.take_notice(&Notice::parse(&notice.text)));
         }
-        let [.., channel, text] = parts else { return false };
-        let (Some(channel), Some(text)) = (bulk_text(channel), bulk_text(text)) else { return false };
-        if is_notice {
-            self.take_notice(&Notice::parse(&text));
-        } else if let Some(message) = HeldMessage::new(topic, frame, &channel, &text) {
-            self.state.borrow_mut().held.get_or_insert_default().push(message);
-        } else {
-            // Without room, a true notification must not be lost for the sake of a false one.
-            self.take_notice(&Notice::Kept);
-            self.sink.message(self, topic, frame);
+        if let Some(held) = &mut self.state.borrow_mut().held {
+            return held.push(frame);
         }
+        self.sink.message(self, topic, frame);
         true
     }
 
-    /// Passes on those held messages that are true after `notice`.
-    fn take_notice(&self, notice: &Notice) {
-        let next = matches!(notice, Notice::Begin).then(Vec::new);
-        let held = std::mem::replace(&mut self.state.borrow_mut().held, next);
-        for message in held.into_iter().flatten().filter(|message| message.is_expiry || !matches!(notice, Notice::Undone)) {
-            self.sink.message(self, &message.topic, &message.frame);
-        }
+    /// Passes on those held messages that are true after `notice`. False if one is malformed.
+    fn take_notice(&self, notice: &Notice) -> bool {
+        let held = self.state.borrow_mut().held.take();
+        let is_true = |frame: &&Bytes| Published::of(frame).is_none_or(|message| notice.confirms(&message.channel, &message.text));
+        let are_understood = held.iter().flat_map(|held| &held.frames).filter(is_true).all(|frame| self.understands(frame));
+        self.state.borrow_mut().held = matches!(notice, Notice::Begin).then(Held::default);
+        are_understood
     }
 
     /// Takes in one frame. False when a subscriber does not expect it.
     fn understands(&self, frame: &Bytes) -> bool {
-        // A server answers a request during a script only with BUSY.
-        if self.state.borrow().held.is_some() && !is_message(frame) && !frame.starts_with(b"-BUSY") {
-            self.take_notice(&Notice::Kept);
+        // During a script, a server answers a request only with BUSY.
+        let ends_script = self.state.borrow().held.is_some() && !is_message(frame) && !frame.starts_with(b"-BUSY");
+        if ends_script && !self.take_notice(&Notice::Kept) {
+            return false;
         }
         if self.state.borrow_mut().due.pop_front_if(|due| matches!(due, Due::Hello)).is_some() {
             return true;
@@ -444,11 +436,11 @@ impl Subscriber {
         let (Some(word), Some(name)) = (parts.first().and_then(bulk_text), parts.get(1).and_then(bulk_text)) else { return false };
         let heard = |kind| Topic { kind, name: name.clone() };
         match &word[..] {
-            b"message" => return self.take_message(&heard(TopicKind::Channel), frame, &parts),
+            b"message" => return self.take_message(&heard(TopicKind::Channel), frame),
             // A beacon of the control plane, or the notice of an echo.
             b"pmessage" if parts.get(2).and_then(bulk_text).is_some_and(|name| Topic { kind: TopicKind::Channel, name }.is_marker()) => {}
-            b"pmessage" => return self.take_message(&heard(TopicKind::Pattern), frame, &parts),
-            b"smessage" => self.sink.message(self, &heard(TopicKind::Shard), frame),
+            b"pmessage" => return self.take_message(&heard(TopicKind::Pattern), frame),
+            b"smessage" => return self.take_message(&heard(TopicKind::Shard), frame),
             b"subscribe" | b"unsubscribe" => return self.confirm(&heard(TopicKind::Channel), word == "subscribe"),
             b"psubscribe" | b"punsubscribe" => return self.confirm(&heard(TopicKind::Pattern), word == "psubscribe"),
             b"ssubscribe" | b"sunsubscribe" => return self.confirm(&heard(TopicKind::Shard), word == "ssubscribe"),
@@ -538,13 +530,30 @@ impl Listens for Subscriber {
     }
 }
 
-/// Whether `frame` is a message on a channel or a pattern.
+/// The last two parts of a message.
+pub struct Published {
+    /// Where it was published.
+    pub channel: Bytes,
+    /// What was published.
+    pub text: Bytes,
+}
+
+impl Published {
+    /// `None` if `frame` is no message.
+    pub fn of(frame: &Bytes) -> Option<Self> {
+        let parts = elements(frame).ok()??;
+        let [.., channel, text] = &parts[..] else { return None };
+        Some(Self { channel: bulk_text(channel)?, text: bulk_text(text)? })
+    }
+}
+
 fn is_message(frame: &[u8]) -> bool {
-    frame.starts_with(b"*3\r\n$7\r\nmessage\r\n") || frame.starts_with(b"*4\r\n$8\r\npmessage\r\n")
+    let heads: [&[u8]; 3] = [b"*3\r\n$7\r\nmessage\r\n", b"*4\r\n$8\r\npmessage\r\n", b"*3\r\n$8\r\nsmessage\r\n"];
+    heads.iter().any(|head| frame.starts_with(head))
 }
 
 /// The text of a bulk string.
-pub fn bulk_text(frame: &Bytes) -> Option<Bytes> {
+fn bulk_text(frame: &Bytes) -> Option<Bytes> {
     let start = memchr::memchr(b'\n', frame)? + 1;
     (frame.first() == Some(&b'$') && frame.len() >= start + 2).then(|| frame.slice(start..frame.len() - 2))
 }

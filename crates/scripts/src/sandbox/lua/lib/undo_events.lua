@@ -10,21 +10,31 @@ function undo_events.announce(channel, text)
   return receivers
 end
 
--- Called before the first write. Returns false if a weft listens and cannot be told.
-function undo_events.begin(run)
+-- Called before the first write. Returns the function `note` of `undo.lua`, wrapped so that it collects the written keys.
+function undo_events.begin(run, note)
   -- The nodes of a cluster pass each message on, so each has a channel of its own.
   local affinity = constant.affinity
   local node = affinity.allows_rules and '' or shard.ask('cLUSTER', 'MYID')
   local channel = node and constant.markers .. 'undo:' .. node
   local counted = channel and shard.ask('pUBSUB', 'NUMSUB', channel)
-  if not counted or counted[2] == 0 then return true end
-  run.undo_channel = undo_events.announce(channel, 'begin') and channel
-  return run.undo_channel
+  if not counted or counted[2] == 0 then return note end
+  -- If subscribers would hear of an undo, the script has to run on copies.
+  if not undo_events.announce(channel, 'begin') then return function() return false end end
+  local written = {}
+  run.undo_channel, run.written = channel, written
+  return function(args, n, names, from, to, ...)
+    for index = from, to do written[names[index]] = true end
+    return note(args, n, names, from, to, ...)
+  end
 end
 
--- Called after the last write or its undo. The `outcome` is 'kept' or 'undone'.
-function undo_events.finish(run, outcome)
-  undo_events.announce(run.undo_channel, outcome)
+-- Called after the undo. The notice is a RESP array of each written key, and whether it exists now.
+function undo_events.undone(run)
+  local entries = {}
+  for name in pairs(run.written) do
+    entries[#entries + 1] = string.format('$%d\r\n', #name) .. name .. '\r\n:' .. (shard.ask('eXISTS', name) or 0) .. '\r\n'
+  end
+  undo_events.announce(run.undo_channel, '*' .. 2 * #entries .. '\r\n' .. table.concat(entries))
   run.undo_channel = nil
 end
 

@@ -68,7 +68,7 @@ function scope.policy(run, keys, declared, open_undo_log)
     local _, open_ways = open_undo_log()
     open_ways().take_back()
     if run.undo_channel then
-      undo_events.finish(run, 'undone')
+      undo_events.undone(run)
     end
   end
   return policy
@@ -91,8 +91,7 @@ function scope.open(run, described)
     if not note_write then
       note_write, open_ways = undo.open(run)
       if find(run.options, constant.is_heard, 1, true) then
-        -- If subscribers would hear of an undo, the script has to run on copies.
-        if not undo_events.begin(run) then note_write = function() return false end end
+        note_write = undo_events.begin(run, note_write)
       end
     end
     if run.repl and not run.undo_repl then
@@ -145,7 +144,7 @@ function scope.open(run, described)
     local has_returned, result = xpcall(script, run.handler)
     if run.undo_ways then run.undo_ways.drop() end
     if run.undo_channel then
-      undo_events.finish(run, 'kept')
+      undo_events.announce(run.undo_channel, 'kept')
     end
     if has_returned then return result end
     -- SCRIPT KILL strikes again in the next function, which must not be the handler.

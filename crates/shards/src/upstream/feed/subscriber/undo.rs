@@ -1,49 +1,70 @@
 //! Keeps the keyspace notifications of an undone script from the clients.
 //!
 //! A script that turns out to need a key of another shard is undone, and runs again. Its server sends notifications for the writes and for
-//! their undo. So the sandbox publishes a [`Notice`] before the first write, and another after the last (`undo_events.lua`). A script is
-//! atomic, so all messages between the two are its own. The connection holds them back until it knows the outcome.
-
-use std::mem::size_of;
+//! their undo. So the sandbox publishes a [`Notice`] before the first write, and another after the last (`undo_events.lua`). The connection
+//! holds back the messages between the two until it knows the outcome.
+//!
+//! Some of these are true even after an undo: keys and fields expire when a script touches them, and a busy node of a cluster passes on the
+//! messages of other nodes.
 
 use bytes::Bytes;
+use foldhash::HashMap;
+use weft_redis::resp::Value;
 
-use super::Topic;
-use crate::upstream::reply_room::{self, Taken};
+use crate::upstream::reply_room::Taken;
 
-/// What a sandbox publishes on the [channel of its server](Topic::undo_notices).
+/// What a sandbox publishes on the [channel of its server](super::Topic::undo_notices).
 pub(super) enum Notice {
     Begin,
     Kept,
-    Undone,
+    /// It has each key that the script has written, and whether that exists after the undo.
+    Undone(HashMap<Bytes, bool>),
 }
 
 impl Notice {
-    pub(super) fn parse(text: &[u8]) -> Self {
-        match text {
-            b"begin" => Self::Begin,
-            b"undone" => Self::Undone,
-            _ => Self::Kept,
+    pub(super) fn parse(text: &Bytes) -> Self {
+        if text == "begin" {
+            return Self::Begin;
+        }
+        let Ok(Value::Array(pairs)) = Value::parse(text) else { return Self::Kept };
+        let written = pairs.as_chunks().0.iter().filter_map(|[key, exists]| Some((key.text()?.clone(), exists.integer()? == 1)));
+        Self::Undone(written.collect())
+    }
+
+    /// Whether the message `text` on `channel`, which was held back, is still true.
+    pub(super) fn confirms(&self, channel: &[u8], text: &[u8]) -> bool {
+        let Self::Undone(written) = self else { return true };
+        let Some(end) = memchr::memmem::find(channel, b"__:") else { return true };
+        let subject = &channel[end + 3..];
+        let (event, key) = match channel.split(|byte| *byte == b'@').next() {
+            Some(b"__keyspace") => (text, subject),
+            Some(b"__keyevent") => (subject, text),
+            Some(b"__subkeyspace" | b"__subkeyspaceitem") => return text.starts_with(b"hexpired"),
+            Some(b"__subkeyevent" | b"__subkeyspaceevent") => return subject.starts_with(b"hexpired"),
+            _ => return true,
+        };
+        match event {
+            b"hexpired" => true,
+            // Some servers also send this when a write sets a time that has passed.
+            b"expired" => written.get(key) != Some(&true),
+            // A hash ends with its last field.
+            b"del" => !written.contains_key(key),
+            _ => false,
         }
     }
 }
 
-/// A message that a script has caused, while its outcome is unknown.
-pub(super) struct HeldMessage {
-    pub(super) topic: Topic,
-    pub(super) frame: Bytes,
-    /// It reports an expiry, which no undo takes back.
-    pub(super) is_expiry: bool,
-    _room: Taken,
+/// The messages that have come since a [`Notice::Begin`].
+#[derive(Default)]
+pub(super) struct Held {
+    pub(super) frames: Vec<Bytes>,
+    room: Taken,
 }
 
-impl HeldMessage {
-    /// The message `text` on `channel` in `frame`, which has come for `topic`. `None` if there is no room for it.
-    pub(super) fn new(topic: &Topic, frame: &Bytes, channel: &[u8], text: &[u8]) -> Option<Self> {
-        let room = reply_room::take_spare(2 * size_of::<Self>() + frame.len())?;
-        let is_about_event = channel.starts_with(b"__keyevent@") || channel.starts_with(b"__subkeyevent@");
-        let event = if is_about_event { channel.rsplit(|byte| *byte == b':').next() } else { text.split(|byte| *byte == b'|').next() };
-        let is_expiry = event.is_some_and(|event| event.ends_with(b"expired"));
-        Some(Self { topic: topic.clone(), frame: frame.clone(), is_expiry, _room: room })
+impl Held {
+    /// Adds `frame`. False if the process has no memory for it.
+    pub(super) fn push(&mut self, frame: &Bytes) -> bool {
+        self.frames.push(frame.clone());
+        self.room.grow(2 * size_of::<Bytes>() + frame.len())
     }
 }
