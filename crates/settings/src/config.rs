@@ -288,6 +288,13 @@ pub enum TopologyConfig {
     Static(StaticConfig),
 }
 
+impl TopologyConfig {
+    /// How long an idle weft may go without asking its shards anything.
+    pub fn refresh_interval(&self) -> Duration {
+        if let Self::Cluster(cluster) = self { cluster.refresh_interval } else { ClusterConfig::REFRESH_INTERVAL }
+    }
+}
+
 /// How to find a Redis Cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterConfig {

@@ -56,6 +56,19 @@ fn only_a_weft_that_is_alone_revokes() {
 }
 
 #[test]
+fn a_weft_that_is_back_before_another_does_not_revoke() {
+    let shards = Shards::fixed(Flavor::main(), 1);
+    let (weft, mut other) = (Weft::start(&shards), Weft::start(&shards));
+    let mut admin = weft.client();
+    let uptime = |info: String| info.lines().find_map(|line| line.trim_end().strip_prefix("uptime_in_seconds:")?.parse::<u64>().ok());
+    eventually(PATIENCE, "it is no new weft", || uptime(admin.call("INFO server").text().unwrap()) > Some(3));
+    other.process().pause();
+    shards.servers()[0].client().call("CLIENT KILL TYPE normal");
+    eventually(PATIENCE, "it has reconnected", || admin.call("GET k") == Reply::Nil);
+    admin.must_err("ACL SETUSER default -get", REFUSED);
+}
+
+#[test]
 fn a_weft_that_cannot_see_the_others_does_not_revoke() {
     let shards = Shards::fixed(Flavor::main(), 1);
     let weft = Weft::start(&shards);

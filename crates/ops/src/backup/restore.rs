@@ -37,7 +37,7 @@ mod target;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
@@ -47,7 +47,7 @@ use weft_redis::resp::Value;
 use weft_redis::slot::Slot;
 use weft_redis::{command, glob};
 use weft_routing::route::is_internal;
-use weft_settings::config::{ClusterConfig, Config, TopologyConfig, UpstreamConfig};
+use weft_settings::config::{Config, UpstreamConfig};
 use weft_shards::topology::layout::{KEY, Layout, key_in};
 use weft_txn::internal_keys;
 
@@ -352,7 +352,7 @@ async fn claim(config: &Config, servers: &mut Servers, layout: Option<&Layout>, 
     seal::set(servers, layout).await?;
     // Until the wefts have left, their clients may write.
     let alone = async {
-        seal::await_wefts(servers, refresh_interval(config)).await?;
+        seal::await_wefts(servers, config.topology.refresh_interval()).await?;
         ensure_empty(servers, sealed).await
     };
     let alone = alone.await;
@@ -360,10 +360,6 @@ async fn claim(config: &Config, servers: &mut Servers, layout: Option<&Layout>, 
         seal::remove(servers, layout).await?;
     }
     alone
-}
-
-fn refresh_interval(config: &Config) -> Duration {
-    if let TopologyConfig::Cluster(cluster) = &config.topology { cluster.refresh_interval } else { ClusterConfig::REFRESH_INTERVAL }
 }
 
 /// Fails if a server has data that no earlier restore has `sealed`.

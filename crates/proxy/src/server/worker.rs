@@ -235,8 +235,12 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
 /// Builds the handlers for commands without keys.
 fn commands(shared: &Shared, services: &Services, settings: &Rc<LocalSettings>) -> Commands {
     let engine = &services.engine;
-    let revocation =
-        RevocationGuard { shards: Rc::clone(&engine.shards), running: Arc::clone(&shared.running), own: shared.identity.proxy_id };
+    let revocation = RevocationGuard {
+        shards: Rc::clone(&engine.shards),
+        running: Arc::clone(&shared.running),
+        own: shared.identity.proxy_id,
+        started: Instant::now(),
+    };
     Commands {
         settings: Rc::clone(settings),
         all_shards: AllShardsCommands {
