@@ -304,6 +304,13 @@ fn an_expiry_that_an_undone_run_has_caused_is_not_heard() {
     for key in [&near, &last] {
         assert_eq!(listener.receive(), Reply::array(["message", "__keyevent@0__:expired", key]));
     }
+
+    client.must_int(&["HSET", &near, "f", "1", "g", "1"], 2);
+    client.must_ok("CONFIG SET notify-keyspace-events KA");
+    let mut side = Side::new(client, weft.client());
+    let script = SCRIPT.replace("'EXPIRE', KEYS[1], 0", "'HEXPIRE', KEYS[1], 0, 'FIELDS', 1, 'f'");
+    side.client.must_nil(&["EVAL", &script, "1", &near, &format!("{far:?}")]);
+    assert_eq!(side.events(&[&near]), [format!("{near} hexpired")]);
 }
 
 #[test]

@@ -22,19 +22,23 @@ function undo_events.begin(run, note)
   if not undo_events.announce(channel, 'begin') then return function() return false end end
   local written = {}
   run.undo_channel, run.written = channel, written
-  return function(args, n, names, from, to, ...)
-    for index = from, to do written[names[index]] = true end
-    return note(args, n, names, from, to, ...)
+  return function(args, n, names, from, to, command, ...)
+    -- HEXPIRE, HGETEX and their relatives.
+    local expires_fields = string.find(command, '^h.*ex') ~= nil
+    for index = from, to do written[names[index]] = written[names[index]] or expires_fields end
+    return note(args, n, names, from, to, command, ...)
   end
 end
 
--- Called after the undo. The notice is a RESP array of each written key, and whether it exists now.
+-- Called after the undo. The notice is a RESP array. For each written key it has its name, whether it exists now, and whether the script
+-- has set an expiry of its fields.
 function undo_events.undone(run)
   local entries = {}
-  for name in pairs(run.written) do
-    entries[#entries + 1] = string.format('$%d\r\n', #name) .. name .. '\r\n:' .. (shard.ask('eXISTS', name) or 0) .. '\r\n'
+  for name, expires_fields in pairs(run.written) do
+    local flags = string.format(':%d\r\n:%d\r\n', shard.ask('eXISTS', name) or 0, expires_fields and 1 or 0)
+    entries[#entries + 1] = '$' .. #name .. '\r\n' .. name .. '\r\n' .. flags
   end
-  undo_events.announce(run.undo_channel, '*' .. 2 * #entries .. '\r\n' .. table.concat(entries))
+  undo_events.announce(run.undo_channel, '*' .. 3 * #entries .. '\r\n' .. table.concat(entries))
   run.undo_channel = nil
 end
 

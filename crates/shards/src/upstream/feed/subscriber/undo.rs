@@ -17,8 +17,16 @@ use crate::upstream::reply_room::Taken;
 pub(super) enum Notice {
     Begin,
     Kept,
-    /// It has each key that the script has written, and whether that exists after the undo.
-    Undone(HashMap<Bytes, bool>),
+    /// It has each key that the script has written.
+    Undone(HashMap<Bytes, Written>),
+}
+
+/// A key that an undone script has written.
+pub(super) struct Written {
+    /// After the undo.
+    exists: bool,
+    /// The script has set an expiry of its fields.
+    expires_fields: bool,
 }
 
 impl Notice {
@@ -26,9 +34,12 @@ impl Notice {
         if text == "begin" {
             return Self::Begin;
         }
-        let Ok(Value::Array(pairs)) = Value::parse(text) else { return Self::Kept };
-        let written = pairs.as_chunks().0.iter().filter_map(|[key, exists]| Some((key.text()?.clone(), exists.integer()? == 1)));
-        Self::Undone(written.collect())
+        let Ok(Value::Array(values)) = Value::parse(text) else { return Self::Kept };
+        let is_set = |flag: &Value| flag.integer() == Some(1);
+        let entries = values.as_chunks().0.iter().filter_map(|[key, exists, expires_fields]| {
+            Some((key.text()?.clone(), Written { exists: is_set(exists), expires_fields: is_set(expires_fields) }))
+        });
+        Self::Undone(entries.collect())
     }
 
     /// Whether the message `text` on `channel`, which was held back, is still true.
@@ -44,9 +55,9 @@ impl Notice {
             _ => return true,
         };
         match event {
-            b"hexpired" => true,
-            // Some servers also send this when a write sets a time that has passed.
-            b"expired" => written.get(key) != Some(&true),
+            // Some servers also send these two when a write sets a time that has passed.
+            b"expired" => written.get(key).is_none_or(|key| !key.exists),
+            b"hexpired" => written.get(key).is_none_or(|key| !key.expires_fields),
             // A hash ends with its last field.
             b"del" => !written.contains_key(key),
             _ => false,
