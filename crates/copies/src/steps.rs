@@ -101,7 +101,8 @@ impl<'a> Steps<'a> {
             Step::Plain(command) | Step::AsSent(command) => {
                 let names: usize = command.key_names().map(room::of_name).sum();
                 let views: usize = command.views.iter().flat_map(|(_, view)| view.iter()).map(of_listed).sum();
-                command.hidden * room::FOUND_KEY_BYTES + names + views
+                let patterns: usize = command.views.iter().map(|(name, _)| room::of_name(name)).sum();
+                command.hidden * room::FOUND_KEY_BYTES + names + views + patterns
             }
             Step::Sort(sorting) => room::of_lookups(&sorting.wanted),
         };

@@ -303,6 +303,7 @@ fn long_names_and_repeated_values_count_by_their_bytes() {
     for command in [
         &["EVAL", &on_each("INCR"), "0"][..],
         &["EVAL", &on_each("DEL"), "0"],
+        &["EVAL", "for i = 1, 300 do redis.call('KEYS', i .. string.rep('x', 100000)) end", "0"],
         &["RENAME", &format!("{{{list}}}{}", "x".repeat(6_000_000)), &large],
         &["SET", &"x".repeat(9_000_000), "value"],
         &["SUBSCRIBE", &"x".repeat(13_000_000)],
