@@ -291,6 +291,21 @@ fn a_script_that_writes_many_undeclared_keys_is_applied_or_refused_whole() {
 }
 
 #[test]
+fn a_large_reply_does_not_abort_a_weft_whose_heap_is_fragmented() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let weft = limited(&shards);
+    let (mut client, [count, hash]) = (patient(&weft), [0, 1].map(|index| shards.key_on(index, "k")));
+    let repeated = |call: &str| format!("local tail = string.rep('x', 10000) for i = 1, 3000 do redis.call({call}, i .. tail, 1) end");
+    let scripts = ["redis.call('SET', string.rep('k', 3e7), 1)".to_owned(), repeated("'HSET', KEYS[2]"), repeated("'PUBLISH'")];
+    for script in scripts {
+        client.must_ok("FLUSHALL");
+        client.must_int(&format!("HSET {hash} {}", names("", 4000)), 2000);
+        client.call(&["EVAL", &format!("redis.call('INCR', KEYS[1]) {script}"), "2", &count, &hash]);
+        assert!(client.answers());
+    }
+}
+
+#[test]
 fn long_names_and_repeated_values_count_by_their_bytes() {
     let shards = Shards::fixed(Flavor::main(), 2);
     let weft = limited(&shards);

@@ -146,8 +146,8 @@ impl Socket {
             self.refuse_input(client, Oversize::Memory);
         } else if announced < LARGE_BYTES {
             self.input.reserve(READ_BYTES.max(needed));
-        } else {
-            read_buffer::make_room(&mut self.input, needed);
+        } else if read_buffer::make_room(&mut self.input, needed).is_err() {
+            self.refuse_input(client, Oversize::Memory);
         }
         Poll::Ready(())
     }

@@ -3,16 +3,23 @@
 //! [`BytesMut::reserve`] at least doubles a buffer, so a value of 33 MB would take 64 MB. Here the buffer grows to the length that the
 //! frame announces. It grows by little more than has arrived, so a peer that announces much and sends little causes no large allocation.
 
+use std::collections::TryReserveError;
+
 use bytes::{Bytes, BytesMut};
 
 /// Makes room in `buf` for at least one more byte of a large frame that needs at least `needed` more.
-pub fn make_room(buf: &mut BytesMut, needed: usize) {
+///
+/// # Errors
+/// The allocator has no such block, and `buf` is as before. That can happen within the budget, because freed blocks fragment the heap.
+pub fn make_room(buf: &mut BytesMut, needed: usize) -> Result<(), TryReserveError> {
     let growth = growth(buf, needed);
-    if growth > 0 {
-        let mut bytes = Vec::from(std::mem::take(buf));
-        bytes.reserve_exact(growth);
-        *buf = Bytes::from(bytes).into();
+    if growth == 0 {
+        return Ok(());
     }
+    let mut bytes = Vec::from(std::mem::take(buf));
+    let reserved = bytes.try_reserve_exact(growth);
+    *buf = Bytes::from(bytes).into();
+    reserved
 }
 
 /// How much memory the frame in `buf` will take in all, as far as is known before [`make_room`].
@@ -35,6 +42,7 @@ fn growth(buf: &BytesMut, needed: usize) -> usize {
 const STEP_BYTES_MIN: usize = 64 * 1024;
 
 #[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
     use super::*;
 
@@ -46,7 +54,7 @@ mod tests {
         let mut steps = 0;
         while buf.len() < len {
             let before = buf.len();
-            make_room(&mut buf, needed(before));
+            make_room(&mut buf, needed(before)).unwrap();
             assert!(buf.capacity() <= (5 * before / 2).max(before + STEP_BYTES_MIN), "{} after {before}", buf.capacity());
             let more = (buf.capacity() - before).min(len - before);
             buf.resize(before + more, b'x');
@@ -65,7 +73,7 @@ mod tests {
     #[test]
     fn what_is_only_announced_is_not_allocated() {
         let mut buf = BytesMut::from(&b"$4000000000\r\n"[..]);
-        make_room(&mut buf, 4_000_000_002);
+        make_room(&mut buf, 4_000_000_002).unwrap();
         assert!(buf.capacity() < 2 * STEP_BYTES_MIN && &buf[..] == b"$4000000000\r\n");
     }
 }

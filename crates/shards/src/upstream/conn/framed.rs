@@ -221,7 +221,7 @@ impl FramedStream {
                 needed => {
                     let wanted = read_buffer::wanted(&self.input, needed);
                     Box::pin(self.take(room, wanted)).await?;
-                    read_buffer::make_room(&mut self.input, needed);
+                    read_buffer::make_room(&mut self.input, needed).map_err(|_| out_of_memory())?;
                 }
             }
             let received = match self.nudges {
@@ -282,12 +282,16 @@ impl FramedStream {
                 taken
             });
             if !fits.await {
-                return Err(io::Error::new(io::ErrorKind::OutOfMemory, reply_room::refuse()));
+                return Err(out_of_memory());
             }
         }
         room.taken += more;
         Ok(())
     }
+}
+
+fn out_of_memory() -> io::Error {
+    io::Error::new(io::ErrorKind::OutOfMemory, reply_room::refuse())
 }
 
 fn malformed(error: ReplyError) -> io::Error {

@@ -183,7 +183,7 @@ impl SharedConn {
                 large.give_up(scanner)?;
             }
             let needed = if large.dropped.is_some() { 0 } else { scanner.needed() };
-            read_buffer::make_room(&mut large.buf, needed);
+            read_buffer::make_room(&mut large.buf, needed).map_err(|_| Desync)?;
             let Ok(received @ 1..) = ready!(pin!(stream.read_buf(&mut large.buf)).poll(cx)) else { return Poll::Ready(Err(Desync)) };
             if !large.is_push {
                 self.state.borrow_mut().part_arrived();
