@@ -88,6 +88,27 @@ fn a_wrong_address_is_refused_also_if_the_shards_are_empty_caches() {
 }
 
 #[test]
+fn a_wrong_address_is_refused_if_it_leads_to_the_same_shard_of_another_deployment() {
+    let [production, staging] = [(); 2].map(|()| Shards::fixed(Flavor::main(), 2));
+    let _wefts = [&production, &staging].map(Weft::start);
+    let mixed = listing(&[("s0", &production.servers()[0]), ("s1", &staging.servers()[1])]);
+    must_not_start(Weft::setup(&production).before(&mixed), "belongs to another deployment");
+}
+
+#[test]
+fn shards_whose_layouts_spell_the_same_addresses_differently_serve() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    drop(Weft::start(&shards));
+    for (at, server) in shards.servers().iter().enumerate() {
+        let other = shards.servers()[1 - at].address().to_string();
+        let stored = server.client().call("GET __weft:m").text().unwrap();
+        assert!(stored.contains(&other), "{stored}");
+        server.client().must_ok(&["SET", "__weft:m", &stored.replace(&other, &other.replace("127.0.0.1", "localhost"))]);
+    }
+    Weft::start(&shards).client().must_nil("GET k");
+}
+
+#[test]
 fn a_cache_and_shards_that_are_all_empty_recover_by_themselves() {
     for (policy, restarted) in [("allkeys-lru", 1..2), ("noeviction", 0..3)] {
         let mut shards = Shards::fixed_with(Flavor::main(), 3, &["--maxmemory-policy", policy]);

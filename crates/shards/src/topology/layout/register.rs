@@ -5,6 +5,7 @@
 //! The exception is a single server, which `--upstream` cannot name: a proxy takes over the name that the first change has stored for it.
 
 mod copies;
+mod foreign;
 mod inquest;
 mod layout_source;
 pub(in crate::topology) mod rules;
@@ -175,6 +176,7 @@ impl Register {
         }
         if is_first {
             self.ensure_original(shard, &stored, server, false).await?;
+            self.ensure_one_deployment(shard, &stored).await?;
             // The head does not show the `hash_char`.
             if Layout::parse(&stored).is_some_and(|theirs| theirs.with_char_of(&self.file).is_none()) {
                 return self.learn(shard, &stored, server).await;

@@ -6,7 +6,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::Ordering;
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
@@ -27,6 +27,8 @@ use crate::topology::standalone::lookup::connect_shard;
 pub(super) struct Provenance {
     /// The shards whose whole layouts were read. From then on only a newer epoch is.
     pub(super) read: HashSet<String>,
+    /// The layouts of those servers that are where both their own layout and the file have them.
+    pub(super) originals: HashMap<String, Arc<Layout>>,
     cases: HashMap<String, Case>,
     logged: HashMap<String, Disagreement>,
     /// Where layouts have had their members. A layout keeps only the name of one that has left.
@@ -163,7 +165,7 @@ impl Register {
     }
 
     /// Where the file has `shard`.
-    fn listed(&self, shard: &str) -> Option<Location> {
+    pub(super) fn listed(&self, shard: &str) -> Option<Location> {
         self.file.shards.iter().find(|listed| listed.name == shard).map(Location::of)
     }
 
