@@ -95,6 +95,27 @@ fn a_function_is_what_its_library_is_now() {
 }
 
 #[test]
+fn the_functions_of_a_large_library_soon_stop_sending_it() {
+    const FUNCTIONS: usize = 20;
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let weft = Weft::start(&shards);
+    let (mut client, mut direct) = (weft.client(), shards.servers()[0].client());
+    let functions = (0..FUNCTIONS).map(|number| format!("redis.register_function('f{number}', function() return 1 end)\n"));
+    load(&mut client, &format!("#!lua name=keys\n{}--{}", String::from_iter(functions), "x".repeat(300_000)));
+    let mut received = || {
+        let info = direct.call("INFO stats").text().unwrap();
+        info.lines().find_map(|line| line.trim_end().strip_prefix("total_net_input_bytes:")?.parse::<usize>().ok()).unwrap()
+    };
+    for number in 0..FUNCTIONS {
+        let call = format!("FCALL f{number} 1 {}", shards.key_on(0, "k"));
+        (0..40).for_each(|_| client.must_int(&call, 1));
+        let before = received();
+        client.must_int(&call, 1);
+        assert!(received() - before < 100_000, "function {number}");
+    }
+}
+
+#[test]
 fn a_large_library_is_fetched_only_after_a_change() {
     let padded = |version: i64| format!("{}\n--{}", library("keys", version), "x".repeat(50_000));
     for mode in Mode::ALL {

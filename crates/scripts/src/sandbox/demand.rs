@@ -15,6 +15,8 @@ pub struct Demand {
     calls: Arc<AtomicUsize>,
     /// From so many calls on, weft asks a shard for room.
     first_due: usize,
+    /// From so many calls on, the script may use the whole budget.
+    busy_calls: usize,
     shards: Mutex<HashMap<ShardId, Standing>>,
 }
 
@@ -29,7 +31,8 @@ enum Standing {
 impl Demand {
     /// For the script `source`, which has had so many `calls`.
     pub(super) fn new(source: &[u8], calls: &Arc<AtomicUsize>) -> Self {
-        Self { calls: Arc::clone(calls), first_due: runner::calls_max(source), shards: Mutex::default() }
+        let busy_calls = (BUSY_BYTES / source.len().max(1)).clamp(BUSY_CALLS_MIN, BUSY_CALLS_MAX);
+        Self { calls: Arc::clone(calls), first_due: runner::calls_max(source), busy_calls, shards: Mutex::default() }
     }
 
     /// Counts a call in the runner.
@@ -53,13 +56,13 @@ impl Demand {
 
     /// Records the answer of `shard`.
     pub fn note(&self, shard: ShardId, is_loaded: bool) {
-        let standing = if is_loaded { Standing::Loaded } else { Standing::DueAt((self.calls() + 1).next_multiple_of(BUSY_CALLS)) };
+        let standing = if is_loaded { Standing::Loaded } else { Standing::DueAt((self.calls() + 1).next_multiple_of(self.busy_calls)) };
         self.shards().insert(shard, standing);
     }
 
     /// Whether the script may use the whole budget of a shard.
     pub fn is_busy(&self) -> bool {
-        self.calls() >= BUSY_CALLS
+        self.calls() >= self.busy_calls
     }
 
     fn calls(&self) -> usize {
@@ -71,5 +74,7 @@ impl Demand {
     }
 }
 
-/// A script with so many calls may use the whole budget.
-const BUSY_CALLS: usize = 1000;
+/// Each call in the runner sends the script's text, which for a function is its whole library. A script is busy after so many bytes.
+const BUSY_BYTES: usize = 4 * 1024 * 1024;
+const BUSY_CALLS_MIN: usize = 16;
+const BUSY_CALLS_MAX: usize = 1000;
