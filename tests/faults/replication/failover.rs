@@ -134,6 +134,27 @@ fn a_failed_primary_without_a_replica_stays_the_owner_of_its_keys() {
 }
 
 #[test]
+fn subscribers_leave_a_former_primary_without_waiting_for_the_next_refresh() {
+    let shards = Shards::start(Mode::Cluster, Flavor::main(), 3);
+    let replica = shards.replica_of(1, Flavor::main());
+    let weft = Weft::setup(&shards).believing_its_map().start();
+    let (mut client, set) = (weft.client(), format!("SET {} 1", shards.key_on(1, "k")));
+    replica.begin_failover();
+    // The redirect makes weft ask for the map in the middle of the failover.
+    eventually(PATIENCE, "the replica takes writes", || {
+        client.call(&set);
+        replica.client().call("ROLE").items().unwrap()[0] == "master".into()
+    });
+    client.must_ok(&set);
+    eventually(PATIENCE, "a subscriber hears only the new primary", || {
+        let mut listener = weft.client();
+        listener.send("PSUBSCRIBE __keyspace@0__:*");
+        let patterns = |server: &Server| server.client().call("PUBSUB NUMPAT");
+        listener.try_receive().is_ok() && patterns(&replica) == 1.into() && patterns(&shards.servers()[1]) == 0.into()
+    });
+}
+
+#[test]
 fn commands_without_keys_follow_a_failover() {
     let shards = Shards::start(Mode::Cluster, Flavor::main(), 3);
     let replica = shards.replica_of(0, Flavor::main());

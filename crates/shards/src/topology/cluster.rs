@@ -110,10 +110,12 @@ impl Control {
     /// Goes on until the task is aborted.
     pub(super) async fn run(mut self, wake: Arc<Notify>) {
         let mut pause = REFRESH_PAUSE;
+        let mut interval_max = Duration::MAX;
         for turn in usize::from(fastrand::u16(..)).. {
             sleep(pause).await;
             // Random, so that proxies do not ask in step.
-            let interval = self.config.refresh_interval.mul_f64(1.0 - fastrand::f64() / 10.0);
+            let interval = self.config.refresh_interval.min(interval_max).mul_f64(1.0 - fastrand::f64() / 10.0);
+            interval_max = interval_max.saturating_mul(2);
             // Only a new primary itself tells which history it continues, and another failover may replace it soon.
             let has_unasked_primary = self.has_unasked_primary();
             let is_barred = self.lost.is_some() || self.is_down() || self.published.map.borrow().moves().is_marked;
@@ -126,10 +128,21 @@ impl Control {
                 () = std::future::ready(()), if has_unasked_primary => {}
                 is_needless = is_needless => if is_needless { continue },
             }
+            let before = Arc::clone(&self.published.map.borrow());
             self.round().await;
+            if self.has_demoted(&before) {
+                interval_max = REFRESH_PAUSE;
+            }
             // While a node is down, every command for it asks for a round, through every proxy. The other nodes must not pay for that.
             pause = if self.has_silent_primary() { pause.mul_f64(1.2).min(OUTAGE_PAUSE) } else { REFRESH_PAUSE };
         }
+    }
+
+    /// Whether a node has lost all slots since the map `before`, and still counts as a primary. It is probably about to become a replica,
+    /// which repeats its primary's keyspace notifications. No redirect would show that.
+    fn has_demoted(&self, before: &SlotMap) -> bool {
+        let map = self.published.map.borrow();
+        map.shards().iter().any(|shard| before.is_serving(&shard.address) && !map.is_serving(&shard.address))
     }
 
     fn is_down(&self) -> bool {
