@@ -24,6 +24,8 @@
 //!
 //! All that a view lists in a shard of their own. One that it lists beside another primary has to say itself that it has no slots: it may
 //! instead be dead or cut off, and replaced by that other one. Commands for all shards must not wait for it then.
+//!
+//! One that says that it is a replica is none. After a failover, views list the former primary like that for some seconds.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -58,6 +60,8 @@ struct Member {
     run: Option<String>,
     /// Whether the last answer at `address` came from another node.
     is_displaced: bool,
+    /// It said so in its last answer.
+    is_replica: bool,
 }
 
 /// What one round has found.
@@ -140,7 +144,8 @@ impl Census {
             }
             let run = own.map(|answer| answer.facts.run_id.clone()).or_else(|| before?.run.clone());
             let is_displaced = if answer.is_some() { own.is_none() } else { before.is_some_and(|member| member.is_displaced) };
-            members.insert(id.clone(), Member { address: address.clone(), run, is_displaced });
+            let is_replica = own.map_or_else(|| before.is_some_and(|member| member.is_replica), |answer| !answer.facts.primary);
+            members.insert(id.clone(), Member { address: address.clone(), run, is_displaced, is_replica });
         }
         (self.members, self.leads) = (members, leads);
         !views.is_empty()
@@ -153,7 +158,12 @@ impl Census {
 
     /// The map of the cluster.
     pub(in crate::topology) fn map(&self) -> SlotMap {
-        let map = self.report.with_shards_of(&self.newcomers).map(|id| Some(self.members.get(id)?.address.clone()));
+        let address_of = |id: &str| {
+            let member = self.members.get(id)?;
+            let is_demoted = member.is_replica && self.report.is_primary_without_slots(id);
+            (!is_demoted).then(|| member.address.clone())
+        };
+        let map = self.report.with_shards_of(&self.newcomers).map(address_of);
         map.with_id_checks(|shard| match self.members.get(&shard.name) {
             Some(member) if member.is_displaced => IdCheck::Required,
             _ if self.tells_ids => IdCheck::Asked,
