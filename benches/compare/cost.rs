@@ -47,7 +47,8 @@ pub(crate) struct Subject {
     /// The label in the table.
     title: &'static str,
     work: Work,
-    /// The operations of the first run; the second run does twice as many.
+    /// The operations of the first run; the second run does twice as many. A start of weft varies by up to a million instructions, which
+    /// must be little beside their sum.
     operations: u64,
 }
 
@@ -66,13 +67,13 @@ pub(crate) const SUBJECTS: [Subject; 22] = [
     alone("decode", "decoding a request, of 16 SETs that came together", alone::decode),
     alone("scan", "finding a reply's end, of 16 values that came together", alone::scan),
     alone("route", "routing a SET: its row, its key, its slot, its shard", alone::route),
-    served("get-p1", "GET, one at a time", 2_000),
-    served("set-p1", "SET, one at a time", 2_000),
+    served("get-p1", "GET, one at a time", 8_000),
+    served("set-p1", "SET, one at a time", 8_000),
     served("get-p16", "GET, pipelines of 16, unordered", 8_000),
     served("set-p16", "SET, pipelines of 16, unordered", 8_000),
     served("multi-1", "MULTI of two SETs on one shard", 1_000),
     served("multi-2", "MULTI of two SETs on two shards", 1_000),
-    served("watch-2", "WATCH, read, write on two shards", 500),
+    served("watch-2", "WATCH, read, write on two shards", 1_500),
     traffic("mget", "MGET of ten keys on two shards", MGET, "", 300),
     traffic("limit", "limit, one at a time", LIMIT, "", 500),
     traffic("job", "job, one at a time", JOB, "", 500),
@@ -84,7 +85,7 @@ pub(crate) const SUBJECTS: [Subject; 22] = [
     traffic("web-p64", "web, pipelines of 64", WEB.pipelined(64), "", 4_800),
     in_cluster("cl-get", "get-p16", "GET in a cluster, pipelines of 16, unordered", 4_000),
     in_cluster("cl-set", "set-p16", "SET in a cluster, pipelines of 16, unordered", 4_000),
-    in_cluster("cl-multi", "multi-2", "MULTI of two SETs on two nodes of a cluster", 500),
+    in_cluster("cl-multi", "multi-2", "MULTI of two SETs on two nodes of a cluster", 1_500),
 ];
 
 /// What `--only` can select.
