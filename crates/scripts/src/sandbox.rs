@@ -211,7 +211,7 @@ pub struct SandboxedScript {
 }
 
 impl SandboxedScript {
-    /// `source` in `sandbox`. All sandboxes of a script share the count of its `runner_calls`.
+    /// `source` in `sandbox`. The count of its `runner_calls` outlasts a change of the affinity rules.
     pub(crate) fn new(source: &Source, sandbox: &Arc<Sandbox>, is_checked: bool, runner_calls: &Arc<AtomicUsize>) -> Self {
         Self {
             source: source.clone(),

@@ -34,8 +34,8 @@ pub struct Script {
     guarded: OnceLock<Arc<Guarded>>,
     /// In place and on copies, each without and with a check of the caller's rights.
     sandboxed: Mutex<[[Option<Arc<SandboxedScript>>; 2]; 2]>,
-    /// How often it has run in a runner, in any of these sandboxes.
-    runner_calls: Arc<AtomicUsize>,
+    /// How often it has run in a runner: in place, and on copies.
+    runner_calls: [Arc<AtomicUsize>; 2],
     /// Whether any call has *roamed*, and whether the last one has. That chooses where a call begins, and never its result.
     has_roamed: AtomicBool,
     has_just_roamed: AtomicBool,
@@ -65,7 +65,7 @@ impl Script {
             is_read_only: source.says_no_writes(),
             guarded: OnceLock::new(),
             sandboxed: Mutex::default(),
-            runner_calls: Arc::default(),
+            runner_calls: Default::default(),
             has_roamed: AtomicBool::default(),
             has_just_roamed: AtomicBool::default(),
             source,
@@ -104,9 +104,10 @@ impl Script {
     /// The script in `sandbox`. If `is_checked`, for callers that may not do everything. What was made for other affinity rules is dropped.
     pub fn sandboxed(&self, sandbox: &Arc<Sandbox>, is_checked: bool) -> Arc<SandboxedScript> {
         let mut all = self.sandboxed.lock().unwrap_or_else(PoisonError::into_inner);
-        let slot = &mut all[usize::from(sandbox.scope() == Scope::Copies)][usize::from(is_checked)];
+        let on_copies = usize::from(sandbox.scope() == Scope::Copies);
+        let slot = &mut all[on_copies][usize::from(is_checked)];
         slot.take_if(|sandboxed| !sandboxed.is_in(sandbox));
-        let make = || Arc::new(SandboxedScript::new(&self.source, sandbox, is_checked, &self.runner_calls));
+        let make = || Arc::new(SandboxedScript::new(&self.source, sandbox, is_checked, &self.runner_calls[on_copies]));
         Arc::clone(slot.get_or_insert_with(make))
     }
 

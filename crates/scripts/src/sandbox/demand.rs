@@ -11,7 +11,7 @@ use super::runner;
 /// How often a script has run in the runner, and which shards have its own sandbox.
 #[derive(Debug)]
 pub struct Demand {
-    /// All sandboxes of the script share this count.
+    /// The sandboxes for restricted users and for others share this count.
     calls: Arc<AtomicUsize>,
     /// From so many calls on, weft asks a shard for room.
     first_due: usize,
