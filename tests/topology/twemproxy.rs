@@ -68,6 +68,12 @@ fn every_key_is_found_with_every_hash_and_distribution() {
 
 #[test]
 fn the_file_says_how_bytes_above_127_are_hashed() {
+    must_keep_hash_char("unsigned", "signed");
+    must_keep_hash_char("signed", "unsigned");
+}
+
+/// Checks that a weft with the `wrong` setting is refused at shards whose keys were placed with the `right` one.
+fn must_keep_hash_char(right: &str, wrong: &str) {
     let shards = Shards::fixed(Flavor::main(), 2);
     let servers =
         shards.servers().iter().zip(["a", "b"]).map(|(server, name)| format!("{{name: {name}, address: '{}'}}", server.address()));
@@ -75,19 +81,19 @@ fn the_file_says_how_bytes_above_127_are_hashed() {
     let setup = |char: &str| {
         Weft::setup(&shards).before(&format!(" {{static: {{distribution: ketama, hash_char: {char}, shards: [{servers}]}}}}\n"))
     };
-    let weft = setup("unsigned").start();
+    let weft = setup(right).start();
     let mut client = weft.client();
     keys().iter().for_each(|key| client.must_ok(&[b"SET", &key[..], b"v"]));
     eventually(PATIENCE, "the layout is stored", || shards.servers().iter().all(|server| crate::ops::reshard::layout_at(server).is_some()));
-    let mut other = setup("signed").begin();
-    assert!(other.process().must_exit().code() == Some(64) && other.process().log().contains("hash_char: unsigned"));
+    let mut other = setup(wrong).begin();
+    assert!(other.process().must_exit().code() == Some(64) && other.process().log().contains(&format!("hash_char: {right}")));
 
     // Version 0.7.0 stores the layout without it.
     for mut server in shards.servers().iter().map(|server| server.client()) {
         let stored = server.call("GET __weft:m").text().unwrap();
-        server.must_ok(&["SET", "__weft:m", &stored.replace("\"hash_char\":\"unsigned\",", "")]);
+        server.must_ok(&["SET", "__weft:m", &stored.replace(&format!("\"hash_char\":\"{right}\","), "")]);
     }
-    must_find_all(&mut setup("unsigned").start().client(), "unsigned");
+    must_find_all(&mut setup(right).start().client(), right);
 }
 
 #[test]

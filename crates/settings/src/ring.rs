@@ -28,9 +28,10 @@ pub struct Pool {
     pub distribution: Distribution,
     /// The hash of keys.
     pub hash: Hash,
-    /// How that hash reads the bytes above 127. It is no part of a layout's origin, because version 0.7.0 goes by its own machine.
-    #[serde(default, skip_serializing_if = "Char::is_signed")]
-    pub hash_char: Char,
+    /// How that hash reads the bytes above 127. `None` if it makes no difference, and in a layout that version 0.7.0 has stored.
+    /// It is no part of a layout's origin, because that version goes by its own machine.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hash_char: Option<Char>,
     /// Only the part of a key between these two bytes is hashed, if it has one.
     pub hash_tag: Option<[u8; 2]>,
     /// The name and the weight of each server. One with the weight 0 has only keys of other pools.
@@ -46,10 +47,10 @@ pub struct Ring {
 }
 
 impl Pool {
-    /// The same pool with another `hash_char`.
+    /// The same pool without its `hash_char`.
     #[must_use]
-    pub fn with_char(&self, hash_char: Char) -> Self {
-        Self { hash_char, ..self.clone() }
+    pub fn without_char(&self) -> Self {
+        Self { hash_char: None, ..self.clone() }
     }
 
     /// Whether keys with the same `{tag}` have the same server.
@@ -82,7 +83,7 @@ impl Ring {
 
     /// The position among the pool's servers of the one that has `key`.
     pub fn server(&self, key: &[u8]) -> Option<u16> {
-        let mut value = self.pool.hash.of(self.tag(key).unwrap_or(key), self.pool.hash_char);
+        let mut value = self.pool.hash.of(self.tag(key).unwrap_or(key), self.pool.hash_char.unwrap_or_default());
         if self.pool.distribution == Distribution::Modula {
             value %= self.points.last()?.0 + 1;
         }

@@ -67,7 +67,7 @@ impl Display for StaticConfig {
         writeln!(f, "    distribution: {}", self.pool.as_ref().map_or_else(|| "slots".to_owned(), |pool| word(pool.distribution)))?;
         if let Some(pool) = &self.pool {
             writeln!(f, "    shared: {}\n    hash: {}", self.is_shared, word(pool.hash))?;
-            writeln!(f, "    hash_char: {}", word(pool.hash_char))?;
+            writeln!(f, "    hash_char: {}", word(pool.hash_char.unwrap_or_default()))?;
             pool.hash_tag.iter().try_for_each(|tag| writeln!(f, "    hash_tag: {:?}", String::from_utf8_lossy(tag)))?;
         }
         writeln!(f, "    shards:")?;

@@ -42,12 +42,8 @@ impl Char {
     /// That of this machine. It decides no placement, only whether a file has to name one.
     pub const NATIVE: Self = if c_char::MIN == 0 { Self::Unsigned } else { Self::Signed };
 
-    pub(super) fn is_signed(&self) -> bool {
-        *self == Self::Signed
-    }
-
     fn extend(self, byte: u8) -> u32 {
-        if self.is_signed() { byte as i8 as u32 } else { byte.into() }
+        if self == Self::Signed { byte as i8 as u32 } else { byte.into() }
     }
 }
 

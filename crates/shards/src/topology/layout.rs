@@ -158,7 +158,7 @@ impl Layout {
         let origin = match config.is_shared {
             // Records name their participants, so all pools have to agree on the names.
             true => SHARED | digest(&Vec::from_iter(members.iter().map(|member| &*member.name)).join(" ")),
-            false => digest(&serde_json::json!([placement, config.pool.as_ref().map(|pool| pool.with_char(Char::Signed))]).to_string()),
+            false => digest(&serde_json::json!([placement, config.pool.as_ref().map(Pool::without_char)]).to_string()),
         };
         let pool = config.pool.clone().map(|pool| (pool, 0));
         let layout = Self {
@@ -193,19 +193,23 @@ impl Layout {
         Self { affinity: Some(self.affinity.as_deref().unwrap_or(rules).to_vec()), ..self.clone() }
     }
 
-    /// The same with the `hash_char` of the `file`, wherever it has that pool. Version 0.7.0 stores none. `None` if it has another one.
-    pub fn with_char_of(mut self, file: &StaticConfig) -> Option<Self> {
-        let Some(own) = &file.pool else { return Some(self) };
+    /// The same with the `hash_char` of the `file`, wherever it has that pool. Version 0.7.0 stores none.
+    ///
+    /// # Errors
+    /// The layout's own `hash_char`, if that is another one.
+    pub fn with_char_of(mut self, file: &StaticConfig) -> Result<Self, Char> {
+        let Some(own) = &file.pool else { return Ok(self) };
         let standby = self.migration.as_mut().map(|migration| &mut migration.standby.pool);
         for (pool, _) in [&mut self.pool].into_iter().chain(standby).flatten() {
-            if pool.with_char(own.hash_char) == *own {
-                if pool.hash_char == Char::Unsigned && own.hash_char == Char::Signed {
-                    return None;
-                }
-                pool.hash_char = own.hash_char;
+            if pool.without_char() != own.without_char() {
+                continue;
+            }
+            match pool.hash_char {
+                Some(stored) if pool.hash_char != own.hash_char => return Err(stored),
+                _ => pool.hash_char = own.hash_char,
             }
         }
-        Some(self)
+        Ok(self)
     }
 
     /// Whether several pools place keys on its members.

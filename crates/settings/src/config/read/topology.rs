@@ -148,16 +148,16 @@ impl Reader<'_> {
     }
 
     /// The default is the same on all machines. Where it is not the machine's own, the keys may have been placed by either.
-    fn hash_char(&self, raw: &RawStatic, hash: Hash) -> Result<Char, ConfigError> {
+    fn hash_char(&self, raw: &RawStatic, hash: Hash) -> Result<Option<Char>, ConfigError> {
         if !hash.depends_on_char() {
-            return Ok(Char::Signed);
+            return Ok(None);
         }
         if raw.hash_char.is_none() && Char::NATIVE != Char::Signed {
             let problem = "this hash places keys with bytes above 127 differently on x86 and on ARM".into();
             let remedy = "add `topology.static.hash_char: unsigned` if the keys were placed on ARM, or `signed` if on x86";
             return Err(self.fail("topology.static.hash", problem, remedy.into()));
         }
-        Ok(given(raw.hash_char, Char::Signed))
+        Ok(Some(given(raw.hash_char, Char::Signed)))
     }
 
     fn shard(&self, key: &str, raw: &RawShard, upstream: &UpstreamConfig) -> Result<StaticShard, ConfigError> {

@@ -23,6 +23,7 @@ use redis::{Cmd, FromRedisValue, RedisResult};
 use tokio::sync::watch;
 use weft_redis::slot::Slot;
 use weft_settings::config::{StaticConfig, StaticShard, UpstreamConfig};
+use weft_settings::ring::Char;
 
 use self::copies::Provenance;
 use self::layout_source::Testimony;
@@ -178,7 +179,7 @@ impl Register {
             self.ensure_original(shard, &stored, server, false).await?;
             self.ensure_one_deployment(shard, &stored).await?;
             // The head does not show the `hash_char`.
-            if Layout::parse(&stored).is_some_and(|theirs| theirs.with_char_of(&self.file).is_none()) {
+            if Layout::parse(&stored).is_some_and(|theirs| theirs.with_char_of(&self.file).is_err()) {
                 return self.learn(shard, &stored, server).await;
             }
             self.provenance().read.insert(shard.to_owned());
@@ -211,7 +212,7 @@ impl Register {
             () if is_behind => Some(Layout::clone(&known)),
             // A stamp neither records rules nor drops them.
             () if lacks_stamp => {
-                let theirs = Layout::parse(&stored).and_then(|theirs| theirs.with_char_of(&self.file));
+                let theirs = Layout::parse(&stored).and_then(|theirs| theirs.with_char_of(&self.file).ok());
                 theirs.filter(|theirs| theirs.or_rules(&self.file.affinity) == known.or_rules(&self.file.affinity))
             }
             () => None,
@@ -267,8 +268,13 @@ impl Register {
         let (Some(head), Some(theirs)) = (Head::parse(stored), Layout::parse(stored)) else {
             return refuse(shard, format!("its server has `{KEY}` in an unknown format"), "use the version of weft that has written it");
         };
-        let Some(theirs) = theirs.with_char_of(&self.file) else {
-            return refuse(shard, "its keys were placed as on ARM".to_owned(), "set `topology.static.hash_char: unsigned`");
+        let theirs = match theirs.with_char_of(&self.file) {
+            Ok(theirs) => theirs,
+            Err(stored) => {
+                let (machine, setting) = if stored == Char::Signed { ("x86", "signed") } else { ("ARM", "unsigned") };
+                let remedy = format!("set `topology.static.hash_char: {setting}`");
+                return refuse(shard, format!("its keys were placed as on {machine}"), &remedy);
+            }
         };
         let known = self.layout();
         let follows_rules = theirs.rules_epoch.or(known.rules_epoch).is_some();
