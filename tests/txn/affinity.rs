@@ -4,6 +4,7 @@
 mod as_sent;
 mod cluster;
 mod computed;
+mod databases;
 mod events;
 mod functions;
 mod history;

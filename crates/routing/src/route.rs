@@ -102,14 +102,16 @@ pub struct Routed {
 }
 
 /// Which keys a command may use besides those that it names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reach {
     /// None.
     Keys,
     /// All keys in the groups of its keys: it is a script that may compute names.
     Groups,
-    /// Any key: it is such a script in front of a single server, and may write.
+    /// Any key of its database: it is such a script in front of a single server, and may write.
     All,
+    /// Any key of any database: it may also call SELECT, MOVE or the like.
+    Databases,
 }
 
 impl From<&CommandSpec> for Reach {
@@ -120,6 +122,11 @@ impl From<&CommandSpec> for Reach {
 }
 
 impl Routed {
+    /// Whether it is a script that may write another database.
+    pub fn may_leave_database(&self) -> bool {
+        self.reach == Reach::Databases
+    }
+
     /// A command of `request`, whose `keys` are at `place`.
     #[inline]
     pub fn new(spec: &'static CommandSpec, request: Request, place: Place, keys: Keys) -> Self {

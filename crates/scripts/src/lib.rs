@@ -7,4 +7,4 @@ pub mod plan;
 pub mod sandbox;
 mod script;
 
-pub use self::script::{Reads, Script};
+pub use self::script::{Reads, Script, has_database_word, spells_database_word};

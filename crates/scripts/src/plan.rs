@@ -29,7 +29,7 @@ pub use self::on_copies::CopiesPlan;
 pub use self::proof::proven_reach;
 pub use self::ungrouped::Ungrouped;
 use crate::sandbox::{Options, with_hidden};
-use crate::script::Script;
+use crate::script::{Script, has_database_word};
 
 /// Where and in what a call begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,8 +63,6 @@ pub struct CallPlan {
     pub publishes: bool,
     /// It may use the reply to a PUBLISH, which only a run on copies gets from all shards and wefts.
     pub counts_receivers: bool,
-    /// It may write any key of another database of a single server.
-    pub selects: bool,
     /// It may read the server's clock.
     pub reads_clock: bool,
     /// It keeps to its keys and their groups, and leaves its messages to weft. So locks can hide all that it does.
@@ -91,7 +89,6 @@ pub fn plan(script: Option<&Script>, call: &Call<'_>, circumstances: &Circumstan
         writes: call.may_write(),
         publishes: true,
         counts_receivers: false,
-        selects: false,
         reads_clock: true,
         is_confined: false,
         options: Options::empty(),
@@ -119,10 +116,12 @@ pub fn plan(script: Option<&Script>, call: &Call<'_>, circumstances: &Circumstan
     plan.reach = match proof {
         Ok(reach) if plan.way == CallWay::Guarded && !is_one_server => reach,
         // There, no sandbox keeps a script from other keys.
-        Err(_) if plan.writes && is_one_server => Reach::All,
+        Err(_) if plan.writes && is_one_server => match script {
+            Some(script) if !leaves_database(script, call.request) => Reach::All,
+            _ => Reach::Databases,
+        },
         _ => Reach::Groups,
     };
-    plan.selects = plan.reach == Reach::All && script.is_some_and(|script| selects(script, call.request));
     // Without notes, a single server publishes at once.
     plan.is_confined = proof.is_ok() && (!plan.publishes || plan.leaves_notes() || !is_one_server);
     plan
@@ -268,9 +267,8 @@ fn publishes(script: &Script, call: &Request, is_proven: bool) -> bool {
 }
 
 /// As with PUBLISH, the word must occur if the analysis allows any command.
-fn selects(script: &Script, call: &Request) -> bool {
-    let is_spelt = script.spells_select || call.args_from(ARGUMENTS).any(|word| word.eq_ignore_ascii_case(b"select"));
-    is_spelt && script.analysis.may_select(call)
+fn leaves_database(script: &Script, call: &Request) -> bool {
+    (script.spells_database_word || has_database_word(call)) && script.analysis.may_leave_database(call)
 }
 
 /// Whether `call` may build the name of one of weft's internal keys.

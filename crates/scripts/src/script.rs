@@ -12,7 +12,7 @@ use weft_redis::command::CommandSpec;
 use weft_redis::command::script::Analysis;
 use weft_redis::resp::Request;
 use weft_txn::chain::Guarded;
-use weft_txn::protocol::lua_text::digest;
+use weft_txn::protocol::lua_text::{ARGUMENTS, digest};
 
 use crate::sandbox::source::Source;
 use crate::sandbox::{Sandbox, SandboxedScript, Scope};
@@ -25,10 +25,10 @@ pub struct Script {
     pub(crate) analysis: Analysis,
     /// Its text has the word "publish" in any case, if only in a comment.
     pub(crate) spells_publish: bool,
-    /// The same for "select", between quotes. Without them it is a function of Lua's.
-    pub(crate) spells_select: bool,
-    /// The same for PUBSUB.
+    /// The same for PUBSUB, between quotes.
     pub(crate) spells_pubsub: bool,
+    /// See [`spells_database_word`].
+    pub(crate) spells_database_word: bool,
     is_read_only: bool,
     /// The text inside a lock check. The first call without a sandbox makes it.
     guarded: OnceLock<Arc<Guarded>>,
@@ -55,13 +55,13 @@ impl Script {
     /// Analyses `source`.
     pub fn new(source: Source) -> Self {
         let text = source.text();
-        let spells = |wanted: &[u8]| text.windows(wanted.len()).any(|word| word.eq_ignore_ascii_case(wanted));
+        let spells_pubsub = between_quotes(text).any(|word| word.eq_ignore_ascii_case(b"pubsub"));
         Self {
             digest: digest(text).into(),
             analysis: Analysis::of(text),
-            spells_publish: spells(b"publish"),
-            spells_pubsub: spells(b"'pubsub'") || spells(b"\"pubsub\""),
-            spells_select: spells(b"'select'") || spells(b"\"select\""),
+            spells_publish: text.windows(PUBLISH.len()).any(|word| word.eq_ignore_ascii_case(PUBLISH)),
+            spells_pubsub,
+            spells_database_word: spells_database_word(text),
             is_read_only: source.says_no_writes(),
             guarded: OnceLock::new(),
             sandboxed: Mutex::default(),
@@ -157,3 +157,25 @@ impl Script {
         }
     }
 }
+
+/// Whether `text` has one of the words by which a command selects or writes another database, between quotes. Without them, `select` is
+/// a function of Lua's.
+pub fn spells_database_word(text: &[u8]) -> bool {
+    between_quotes(text).any(is_database_word)
+}
+
+/// Whether `call` has such a word among its keys and arguments.
+pub fn has_database_word(call: &Request) -> bool {
+    call.args_from(ARGUMENTS).any(is_database_word)
+}
+
+/// DB is the option of COPY.
+fn is_database_word(word: &[u8]) -> bool {
+    ["select", "move", "db", "swapdb", "flushall"].iter().any(|known| word.eq_ignore_ascii_case(known.as_bytes()))
+}
+
+fn between_quotes(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+    text.split(|byte| matches!(byte, b'\'' | b'"'))
+}
+
+const PUBLISH: &[u8] = b"publish";

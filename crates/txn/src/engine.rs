@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
+use bytes::Bytes;
 use tokio::task::yield_now;
 use weft_metrics::WorkerMetrics;
 use weft_redis::resp::{Limits, Proto};
@@ -15,6 +16,7 @@ use weft_shards::upstream::Upstreams;
 
 use crate::coordinator::{Attempts, COMMANDS_AT_ONCE};
 use crate::group::{Admitted, Groups};
+use crate::hold::databases;
 use crate::hold::shared::SharedHolds;
 use crate::keyspace::Keyspace;
 use crate::outcome::{ExecError, Executed, require};
@@ -64,6 +66,8 @@ pub struct Engine {
     /// Waits for locks. Plain commands ([`single`]), [chains](crate::chain) and [holds](crate::hold) need it too.
     pub waits: Rc<Waits>,
     groups: Rc<Groups>,
+    /// How many databases a static shard has.
+    databases: u16,
     now: Cell<Instant>,
 }
 
@@ -96,6 +100,7 @@ impl Engine {
             },
             groups: Rc::new(Groups::new(Rc::clone(&waits))),
             waits,
+            databases: config.topology.databases(),
             now: Cell::new(Instant::now()),
         })
     }
@@ -128,6 +133,24 @@ impl Engine {
             // Rare ways are boxed, so that the future of a usual transaction reserves no room for them.
             None => Box::pin(self.with_conditions(commands, conditions, proto)).await,
         }
+    }
+
+    /// Like [`execute`](Self::execute), for commands that may [leave their database](Routed::may_leave_database).
+    pub async fn execute_with_scripts(&self, transaction: Transaction, proto: Proto) -> Result<Executed, ExecError> {
+        if !transaction.commands.iter().any(Routed::may_leave_database) {
+            return self.execute(transaction, proto).await;
+        }
+        let Transaction { commands, conditions, watch } = transaction;
+        let exec = databases::exec(&self.waits, &commands, &conditions, watch.unwrap_or_default(), self.databases, proto);
+        single::counted(&self.waits, Box::pin(exec).await)
+    }
+
+    /// Like [`single::batch`], for such `commands` outside a transaction.
+    pub async fn batch_with_scripts(&self, commands: &[Routed], proto: Proto) -> Result<Vec<Bytes>, ExecError> {
+        if !commands.iter().any(Routed::may_leave_database) {
+            return single::batch(&self.waits, commands, proto).await;
+        }
+        Box::pin(databases::run(&self.waits, commands, self.databases, proto)).await
     }
 
     async fn without_conditions(&self, commands: Vec<Routed>, proto: Proto) -> Result<Executed, ExecError> {

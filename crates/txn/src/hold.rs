@@ -26,6 +26,7 @@
 //! Each such setback doubles its polls, so it outlasts its rivals in the end.
 
 mod bundles;
+pub(crate) mod databases;
 mod group;
 mod one_phase;
 pub mod shared;

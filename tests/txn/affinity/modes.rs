@@ -1,9 +1,7 @@
 //! What a script chooses for its own commands does not change the commands that weft adds to them.
 
-use weft_txn::Script;
-
 use super::{Reply, eval};
-use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, STATE, Server, Shards, Way, Weft, encode, eventually};
+use crate::support::{Client, Flavor, Mode, PATIENCE, STATE, Server, Shards, Weft, encode, eventually};
 
 const KEYS: [&str; 2] = ["{k}", "{k}other"];
 
@@ -189,47 +187,4 @@ fn a_denial_is_logged_although_the_script_has_selected_another_database() {
     let mut server = shards.servers()[0].client();
     server.must_ok("SELECT 1");
     server.must_reply("KEYS *", Reply::array(["app:count"]));
-}
-
-#[test]
-fn a_watch_at_a_single_server_notices_a_script_that_selects_its_database() {
-    const ADD: &str = "redis.call('SELECT', 1) return redis.call('INCR', 'count')";
-    let shards = Shards::fixed(Flavor::main(), 1);
-    let server = &shards.servers()[0];
-    let wire = FaultProxy::start(server.address());
-    let (slow, weft) = (Weft::setup(&shards).through(&wire, server).start(), Weft::start(&shards));
-    let (mut watcher, mut writer, mut operator) = (slow.client(), weft.client(), server.client());
-    watcher.must_ok("SELECT 1");
-    for requests in [vec![vec!["EVAL", ADD, "0"]], vec![vec!["MULTI"], vec!["EVAL", ADD, "1", "key"], vec!["EXEC"]]] {
-        watcher.must_ok("WATCH count");
-        watcher.must_ok("MULTI");
-        watcher.must_queue("SET count 10");
-        // With a second database, the watched key has a lock between prepare and commit.
-        for command in ["SELECT 2", "SET other 1", "SELECT 1"] {
-            watcher.must_queue(command);
-        }
-        wire.set(Way::Requests, Script::Commit.head()[1], Fault::Hold);
-        watcher.send("EXEC");
-        wire.must_spring();
-        let scripts = || ["eval", "evalsha"].map(|command| server.calls(command)).iter().sum::<usize>();
-        let (before, selected) = (scripts(), server.calls("incr"));
-        requests.iter().for_each(|words| writer.send(&words[..]));
-        eventually(PATIENCE, "the script runs or waits", || server.calls("incr") > selected || scripts() > before + 100);
-        wire.release();
-        watcher.receive();
-        requests.iter().for_each(|_| drop(writer.receive()));
-        operator.must_ok("SELECT 1");
-        operator.must_bulk("GET count", "11");
-    }
-}
-
-#[test]
-fn a_script_that_selects_takes_no_lock_and_needs_no_further_databases() {
-    let shards = Shards::fixed_with(Flavor::main(), 1, &["--databases", "4"]);
-    let weft = Weft::start(&shards);
-    let mut client = weft.client();
-    for count in 1..=3 {
-        assert_eq!(eval(&mut client, "redis.call('SELECT', 3) return redis.call('INCR', KEYS[1])", &["count"], &[]), count.into());
-    }
-    assert_eq!(shards.servers()[0].calls("mset"), 0);
 }

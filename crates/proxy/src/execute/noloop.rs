@@ -26,6 +26,10 @@ impl Executor {
         {
             return replies.pop().ok_or(ExecError::OutcomeUnknown);
         }
+        if command.may_leave_database() {
+            let mut replies = Box::pin(self.services.engine.batch_with_scripts(commands, self.proto)).await?;
+            return replies.pop().ok_or(ExecError::OutcomeUnknown);
+        }
         single::command(&self.services.engine.waits, command.clone(), self.proto, self.services.is_strict()).await
     }
 }

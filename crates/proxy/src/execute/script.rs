@@ -204,11 +204,7 @@ impl Executor {
         let engine = &self.services.engine;
         // Other proxies rely on a single server to have the client's own text, and EVAL leaves it there.
         let is_left_to_server = !self.services.scripts.cache.is_sharded() && call.sandboxed.is_none();
-        if is_left_to_server && call.plan.selects {
-            // Only the guard looks into the other databases.
-            let load = Request::new(&[&b"SCRIPT"[..], b"LOAD", call.script.source().text()]);
-            engine.shards.one_shard(call.routed.place.shard, &load, 0, self.proto).await?;
-        } else if is_left_to_server {
+        if is_left_to_server {
             match self.pass_through(&call.link.commands()[0]).await {
                 Err(ExecError::Refused(_)) => {}
                 reply => return Ok(Some(vec![reply?])),
@@ -230,7 +226,7 @@ impl Executor {
     async fn call_without_text(&self, routed: Routed) -> Result<Bytes, ExecError> {
         let services = &self.services;
         let begun = Instant::now();
-        let mut command = self.without_text(&routed);
+        let mut command = self.without_text(&routed).await;
         let mut result = services.blocking.writing(&mut command, async |command| self.pass_through(command).await).await;
         // Outside MULTI a full server decides script by script, but only a guard can check locks there.
         if matches!(&result, Err(ExecError::Refused(error)) if ServerError::Oom.matches(error)) {
@@ -262,11 +258,12 @@ impl Executor {
     }
 
     /// What a server gets for `routed`, a call for which weft has no text.
-    fn without_text(&self, routed: &Routed) -> Routed {
+    async fn without_text(&self, routed: &Routed) -> Routed {
         if self.services.scripts.cache.needs_text(&routed.request, self.caller.is_some()) {
             as_unknown(routed.clone())
         } else if routed.writes() && !self.services.scripts.cache.is_sharded() {
-            Routed { reach: Reach::All, ..routed.clone() }
+            let may_leave_database = !is_function(routed.spec) || self.services.scripts.may_leave_database(routed).await;
+            Routed { reach: if may_leave_database { Reach::Databases } else { Reach::All }, ..routed.clone() }
         } else {
             routed.clone()
         }

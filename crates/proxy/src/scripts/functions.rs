@@ -9,6 +9,7 @@
 //! - FUNCTION LIST leaves that library out. It skips a shard that is down, but fails if a change through this weft has missed one.
 //! - FUNCTION LOAD without REPLACE gives the library to the shards that lack it. It answers `already exists` only if all copies then agree.
 
+mod databases;
 mod fetched;
 mod stamp;
 
@@ -22,12 +23,13 @@ use bytes::Bytes;
 use futures::future::join_all;
 use weft_redis::command::CommandSpec;
 use weft_redis::resp::{Proto, ReplyWriter, Request, Value, elements, error_reply};
-use weft_routing::route::{Place, is_error};
+use weft_routing::route::{Place, Routed, is_error};
 use weft_routing::slot_map::ShardId;
-use weft_scripts::Script;
 use weft_scripts::sandbox::source;
+use weft_scripts::{Script, has_database_word, spells_database_word};
 use weft_txn::ExecError;
 
+use self::databases::DatabaseUse;
 use self::fetched::{Fetched, FetchedFunctions};
 use self::stamp::Stamp;
 use super::{Scripts, digest_of, routed_to};
@@ -37,6 +39,7 @@ use crate::paused::or_detour;
 #[derive(Debug, Default)]
 pub(super) struct Libraries {
     fetched: FetchedFunctions,
+    database_use: DatabaseUse,
     /// A change has missed a shard, and no FUNCTION LIST has reached all shards since.
     has_missed_shard: AtomicBool,
 }
@@ -54,6 +57,15 @@ impl Scripts {
         let Some(function) = function else { return Ok(None) };
         fetched.insert(name, &function, shard, stamp);
         Ok(Some(self.cache.table.of_hashed(&function.source, &function.digest)))
+    }
+
+    /// Whether the function of `call`, which a single server runs as it is, may write another database.
+    pub(crate) async fn may_leave_database(&self, call: &Routed) -> bool {
+        let find_out = async || {
+            let list = self.read_libraries(call.place.shard, &Request::new(&["FUNCTION", "LIST", "WITHCODE"])).await;
+            !list.is_ok_and(|list| source::libraries(&list).all(|(_, code)| !spells_database_word(&code)))
+        };
+        has_database_word(&call.request) || self.cache.libraries.database_use.is_possible(find_out).await
     }
 
     /// Reads the function `name` from `shard`. It is probably still in `library`.
@@ -84,6 +96,7 @@ impl Scripts {
     pub(super) async fn change_libraries(&self, spec: &CommandSpec, request: &Request, proto: Proto) -> Result<Vec<Bytes>, ExecError> {
         let map = self.upstreams.map();
         let results = join_all(map.ids().map(|shard| self.engine.shards.one_shard(shard, request, 0, proto))).await;
+        self.cache.libraries.database_use.forget();
         let has_succeeded = |result: &Result<Bytes, ExecError>| result.as_ref().is_ok_and(|reply| !is_error(reply));
         if results.iter().any(has_succeeded) {
             for (shard, _) in map.shards().iter().zip(&results).filter(|(_, result)| !has_succeeded(result)) {

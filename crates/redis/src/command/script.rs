@@ -249,9 +249,9 @@ impl Analysis {
         self.counts_receivers || self.may_resolve_to(PUBLISHING, Some(call), |dynamic| dynamic.is_reply_used)
     }
 
-    /// Whether `call` may select another database.
-    pub fn may_select(&self, call: &Request) -> bool {
-        self.may_call_one_of(&["select"], Some(call))
+    /// Whether `call` may call a command that selects or writes another database.
+    pub fn may_leave_database(&self, call: &Request) -> bool {
+        self.may_call_one_of(&["select", "move", "copy", "swapdb", "flushall"], Some(call))
     }
 
     /// Whether `call` may read the server's clock to the microsecond.

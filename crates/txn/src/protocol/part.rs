@@ -154,7 +154,7 @@ pub fn batch<'a>(
 pub(crate) fn for_each_lock_of(affinity: &Affinity, commands: &[Routed], conditions: &[Condition], mut lock: impl FnMut(KeyLock)) {
     for routed in commands {
         for_each_lock(affinity, routed, |name, mode| {
-            let is_of_wildcard = routed.reach == Reach::All && WILDCARD.starts_with(name);
+            let is_of_wildcard = routed.reach >= Reach::All && WILDCARD.starts_with(name);
             let key = if is_of_wildcard { Bytes::from_static(&WILDCARD[..name.len()]) } else { routed.request.bytes().slice_ref(name) };
             lock(KeyLock { key, mode });
         });
@@ -169,7 +169,7 @@ pub(crate) fn for_each_lock_of(affinity: &Affinity, commands: &[Routed], conditi
 /// request, or a prefix of the wildcard.
 pub(super) fn for_each_lock<'a>(affinity: &Affinity, routed: &'a Routed, mut lock: impl FnMut(&'a [u8], LockMode)) {
     let group_mode = match routed.reach {
-        Reach::Groups | Reach::All => LockMode::Exclusive,
+        Reach::Groups | Reach::All | Reach::Databases => LockMode::Exclusive,
         Reach::Keys => LockMode::Shared,
     };
     let mut lock_with_group = |name: &'a [u8], mode| {
@@ -178,7 +178,7 @@ pub(super) fn for_each_lock<'a>(affinity: &Affinity, routed: &'a Routed, mut loc
         }
         lock(name, mode);
     };
-    if routed.reach == Reach::All {
+    if routed.reach >= Reach::All {
         lock_with_group(WILDCARD, LockMode::Exclusive);
     }
     for key in &routed.keys {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use weft_copies::notes::Message;
 use weft_redis::resp::{Proto, Request, error_reply};
+use weft_routing::route::Reach;
 use weft_txn::chain::{self, ChainKind, ChainTerms, Form, Link, LinkResult, held};
 use weft_txn::{ExecError, TxnId};
 
@@ -127,7 +128,7 @@ impl Executor {
         let shard = first.place.shard;
         // Scripts without keys are often those of an operator, which run for long.
         let needs_own_conn = first.keys.is_empty() || running.is_long_at(shard, self.begun);
-        let selects = chain.iter().filter_map(Chained::call).any(|call| call.plan.selects);
+        let selects = chain.iter().filter_map(Chained::call).any(|call| call.plan.reach == Reach::Databases);
         let terms = ChainTerms { kind, proto: self.proto, form, needs_own_conn, selects };
         let _running = chain.iter().find_map(Chained::call).map(|call| call.begin_running(running));
         let sent = Instant::now();

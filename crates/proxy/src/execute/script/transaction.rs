@@ -108,7 +108,7 @@ impl Executor {
                 return Ok(Member::Script(Box::new(ScriptCall::of(self, run, plan)?)));
             }
         }
-        Ok(Member::Plain(self.without_text(command)))
+        Ok(Member::Plain(self.without_text(command).await))
     }
 
     /// What the calls among the `commands` of `exec` are a part of.
@@ -167,7 +167,8 @@ impl Executor {
         }
         self.drop_flushed(members).await;
         self.load_own_sandboxes(members.iter().filter_map(Member::call)).await;
-        let execute = Box::pin(services.engine.execute(exec.take_transaction(with_texts(members)), self.proto));
+        let transaction = exec.take_transaction(with_texts(members));
+        let execute = Box::pin(services.engine.execute_with_scripts(transaction, self.proto));
         let (executed, unshared) = tokio::join!(execute, services.scripts.find_unshared(requests(members)));
         if matches!(executed, Ok(Executed::Replies(_))) {
             services.scripts.share_again(unshared).await;
@@ -181,7 +182,7 @@ impl Executor {
         let writes = |member: &Member| member.call().map_or_else(|| member.routed().writes(), |call| call.link.writes());
         let needs_probes = members.len() > 1 && members.iter().any(writes);
         // A script that may write any key may also flush the database, and the baton with it.
-        let keeps_baton = |call: &ScriptCall| !call.script.is_read_only() && call.plan.reach != Reach::All;
+        let keeps_baton = |call: &ScriptCall| !call.script.is_read_only() && call.plan.reach < Reach::All;
         let can_link = |member: &Member| match member {
             Member::Plain(command) => !command.is_script() && (!command.writes() || part::reply_survives_lua(command, self.proto)),
             Member::Script(call) => !call.is_new && (!needs_probes || keeps_baton(call)),

@@ -23,7 +23,7 @@ use weft_redis::resp::{Proto, Request, elements};
 use weft_routing::route::{self, Place, Routed, Routing};
 use weft_settings::threshold::Threshold;
 use weft_shards::upstream::call;
-use weft_txn::{ExecError, Executed, Transaction, single};
+use weft_txn::{ExecError, Executed, Transaction};
 
 use super::{Kind, State, Tracker};
 
@@ -73,8 +73,8 @@ impl Tracker {
         all.extend_from_slice(commands);
         all.push(question.clone());
         let executed = match is_exec {
-            true => Box::pin(self.engine.execute(Transaction::of(all), proto)).await,
-            false => Box::pin(single::batch(&self.engine.waits, &all, proto)).await.map(Executed::Replies),
+            true => Box::pin(self.engine.execute_with_scripts(Transaction::of(all), proto)).await,
+            false => Box::pin(self.engine.batch_with_scripts(&all, proto)).await.map(Executed::Replies),
         };
         let replies = match executed {
             Ok(Executed::Replies(replies)) => replies,
