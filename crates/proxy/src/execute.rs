@@ -104,6 +104,12 @@ impl Services {
     pub(crate) fn is_strict(&self) -> bool {
         self.config.isolation == Isolation::Strict
     }
+
+    /// Whether a client may get keyspace notifications. A shard may hide its setting, or have got it since the last probe.
+    #[inline]
+    pub(crate) fn may_notify(&self) -> bool {
+        self.engine.shards.abilities().notifies || self.pubsub.has_notification_subscribers()
+    }
 }
 
 impl Executor {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tokio::task::yield_now;
 use weft_metrics::WorkerMetrics;
 use weft_redis::resp::{Limits, Proto};
-use weft_routing::route::{self, Routed};
+use weft_routing::route::{self, Place, Routed};
 use weft_settings::config::{Config, TransactionConfig};
 use weft_shards::topology::Topology;
 use weft_shards::upstream::Upstreams;
@@ -151,6 +151,11 @@ impl Engine {
             return single::batch(&self.waits, commands, proto).await;
         }
         Box::pin(databases::run(&self.waits, commands, self.databases, proto)).await
+    }
+
+    /// Lets a static shard run `command`, a MOVE to `destination`, when neither of its two keys is locked.
+    pub async fn move_key(&self, command: Routed, destination: Place, proto: Proto) -> Result<Bytes, ExecError> {
+        databases::move_key(&self.waits, command, destination, proto).await
     }
 
     async fn without_conditions(&self, commands: Vec<Routed>, proto: Proto) -> Result<Executed, ExecError> {

@@ -222,6 +222,50 @@ fn a_lone_script_has_the_events_that_copies_would_change() {
     assert_eq!(side.events(&["t"])[..2], ["{t}short set", "{t}short expire"]);
 }
 
+#[test]
+fn a_move_at_a_static_shard_has_its_own_events() {
+    let shards = Shards::fixed_with(Flavor::main(), 2, &EVENTS);
+    let weft = Weft::start(&shards);
+    let mut side = Side::new(weft.client(), weft.client());
+    side.listener.call("PSUBSCRIBE __keyspace@1__:*");
+    let mut other = weft.client();
+    other.must_ok("SELECT 1");
+    side.client.must_int("RPUSH {t}list a b", 2);
+    side.events(&["t"]);
+
+    side.client.must_int("MOVE {t}list 1", 1);
+    side.client.must_int("MOVE {t}list 1", 0);
+    assert_eq!(side.events(&["t"]), ["__keyspace@1__:{t}list move_to", "{t}list move_from"]);
+    other.must_reply("LRANGE {t}list 0 -1", Reply::array(["a", "b"]));
+
+    shards.servers()[shards.shard_of("{t}")].client().must_ok("CONFIG SET maxmemory 1");
+    other.must_int("MOVE {t}list 0", 1);
+    side.client.must_int("LLEN {t}list", 2);
+}
+
+#[test]
+fn a_move_with_its_own_events_waits_for_a_lock_in_either_database() {
+    let shards = Shards::fixed_with(Flavor::main(), 1, &EVENTS);
+    let server = &shards.servers()[0];
+    let wire = FaultProxy::start(server.address());
+    let (slow, weft) = (Weft::setup(&shards).through(&wire, server).start(), Weft::start(&shards));
+    let (mut writer, mut mover) = (slow.client(), weft.client());
+    for (select, write) in [("SELECT 0", "DEL key"), ("SELECT 1", "SET key other")] {
+        mover.must_ok("SET key 1");
+        writer.must_ok("MULTI");
+        for command in [select, write, "SELECT 2", "SET other 1"] {
+            writer.must_queue(command);
+        }
+        wire.set(Way::Requests, Script::Commit.head()[1], Fault::Hold);
+        writer.send("EXEC");
+        wire.must_spring();
+        // It finishes that transaction after its lease.
+        mover.must_int("MOVE key 1", 0);
+        wire.release();
+        assert!(writer.receive().items().is_some());
+    }
+}
+
 /// It deletes and writes keys of its group, and then reads the key that ARGV names.
 const STRAYING: &str = "redis.call('DEL', KEYS[1]) redis.call('RPUSH', KEYS[1], 'job') redis.call('GET', KEYS[1] .. ':lease') \
     return redis.call('EXISTS', cjson.decode(ARGV[1]))";

@@ -6,9 +6,9 @@
 use std::pin::{Pin, pin};
 
 use bytes::Bytes;
-use weft_redis::command::Handling;
+use weft_redis::command::{Handling, Keys};
 use weft_redis::resp::{ServerError, is_error};
-use weft_routing::plan::{Pending, Plan, Way};
+use weft_routing::plan::{Pending, Placed, Plan, Way};
 use weft_routing::route::{self, Routed};
 use weft_shards::upstream::give_way_after;
 use weft_txn::{Condition, ExecError, Executed, Transaction, single};
@@ -57,6 +57,7 @@ impl Executor {
             [Plan::OneShard(scan)] if matches!(scan.spec.handling, Handling::Cursor) => {
                 Box::pin(cursors::page(&services.engine.keyspace, scan, async |scan| self.read_one(scan).await)).await
             }
+            [Plan::Copies(command)] if command.spec.name == "move" => Box::pin(self.move_key(command, plans)).await,
             [Plan::Copies(command)] => Box::pin(self.compute(command.clone().into())).await,
             [Plan::Move(command)] => Box::pin(blocking.writing(&mut plans, async |_| services.transfer(command, *proto).await)).await,
             [Plan::Sort(way, command)] => {
@@ -68,6 +69,23 @@ impl Executor {
             _ => return blocking.writing(&mut plans, async |_| self.run_in_engine(work).await).await,
         };
         Ok(Executed::Replies(vec![reply?]))
+    }
+
+    /// Runs `command`, the MOVE in `plans`. A commit of copies cannot send its key events, so a static shard that may send some runs it itself.
+    async fn move_key(&self, command: &Placed, mut plans: &[&Plan]) -> Result<Bytes, ExecError> {
+        let services = &self.services;
+        if let [(key, source), (_, destination)] = command.keys[..]
+            && source.slot.is_none()
+            && services.may_notify()
+        {
+            let routed = Routed::new(command.spec, command.request.clone(), source, Keys::inline([key]));
+            match services.blocking.writing(&mut plans, async |_| services.engine.move_key(routed, destination, self.proto).await).await {
+                // A server whose memory is full may refuse the MULTI, and still run MOVE on copies.
+                Err(ExecError::Refused(_)) => {}
+                reply => return reply,
+            }
+        }
+        self.compute(command.clone().into()).await
     }
 
     /// Runs the `read` of one key exclusively.

@@ -63,6 +63,14 @@ pub(crate) async fn exec(
     single::confirmed(waits, Ok(executed), node, &step.batches[&step.home].participant).await
 }
 
+/// Runs `command`, a MOVE whose key is at `destination` afterwards.
+pub(crate) async fn move_key(waits: &Rc<Waits>, command: Routed, destination: Place, proto: Proto) -> Result<Bytes, ExecError> {
+    let parts = divide(vec![command.clone(), Routed { place: destination, ..command.clone() }]);
+    let commands = [command];
+    let (mut replies, _) = Step::new(waits, &commands, parts, proto)?.run().await?;
+    replies.pop().ok_or(ExecError::OutcomeUnknown)
+}
+
 /// Commands of one shard, and the locks that they have to respect.
 struct Step<'a> {
     waits: &'a Rc<Waits>,

@@ -23,11 +23,8 @@ impl<'a> CallPlanner<'a> {
     pub(crate) fn new(services: &'a Services, map: &'a SlotMap, user: Option<&'a User>, occasion: Occasion) -> Self {
         let deployment = services.scripts.cache.deployment();
         let undeclared_keys_max = services.undeclared_keys_max();
-        // A shard may hide its setting, or have got it since the last probe.
-        let abilities = services.engine.shards.abilities();
-        let may_notify = abilities.notifies || services.pubsub.has_notification_subscribers();
         // An endpoint mixes the messages of several servers, so a script's notices would enclose those of others.
-        let is_heard = may_notify && !abilities.keep_to_one_slot();
+        let is_heard = services.may_notify() && !services.engine.shards.abilities().keep_to_one_slot();
         Self { services, circumstances: Circumstances { map, deployment, user, undeclared_keys_max, is_heard, occasion } }
     }
 
