@@ -2,6 +2,9 @@
 //!
 //! If there are more scripts than the list has room for, it ends with those of the others that have the slowest calls. The fields `keys`,
 //! `hash-tag` and `affinity` are empty unless the user may read all keys.
+//!
+//! This is no part of the [table](super::table) of texts. A function keeps its usage when its text changes, and a single server runs calls
+//! whose text weft lacks. Usage also outlasts SCRIPT FLUSH, and the cheapest script is evicted instead of the oldest.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
