@@ -17,7 +17,7 @@ pub(crate) const CALLS_MAX: usize = 64;
 
 /// The back-off of one script.
 #[derive(Clone, Debug, Default)]
-pub(super) struct GroupBackoff {
+pub(crate) struct GroupBackoff {
     /// For each client whose call had to leave, how many more of its calls run alone.
     slow_clients: HashMap<u64, u32>,
     /// A leaky bucket. Each call that leaves adds [`SLOW_CALL_WASTE`]. Each call takes one, and each commit that a group has saved takes
@@ -27,22 +27,31 @@ pub(super) struct GroupBackoff {
     debt: usize,
     /// Why the last group has failed.
     reason: Option<Ungrouped>,
+    /// Why the latest call that could not join a group could not. `None` if all could.
+    pub(super) latest_obstacle: Option<Ungrouped>,
 }
 
 impl GroupBackoff {
     /// Why the next call of `client` has to run alone. `None` if it may join a group.
-    pub(super) fn obstacle(&self, client: u64) -> Option<Ungrouped> {
+    pub(crate) fn obstacle(&self, client: u64) -> Option<Ungrouped> {
         let is_barred = self.waste > WASTE_ALLOWED || self.slow_clients.contains_key(&client) || self.calls_max() == 1;
         self.reason.filter(|_| is_barred)
     }
 
     /// The size of a group that a call may still join.
-    pub(super) fn calls_max(&self) -> usize {
+    pub(crate) fn calls_max(&self) -> usize {
         CALLS_MAX - self.debt.div_ceil(CALLS_PER_PLACE)
     }
 
-    /// Counts a call of `client`, whether or not it joins a group.
-    pub(super) fn note_call(&mut self, client: u64) {
+    /// Whether a call of `client` may join a group, if its plan has this `obstacle`. Counts that call.
+    pub(crate) fn admit(&mut self, client: u64, obstacle: Option<Ungrouped>) -> bool {
+        let obstacle = obstacle.or(self.obstacle(client));
+        self.note_call(client);
+        self.latest_obstacle = obstacle.or(self.latest_obstacle);
+        obstacle.is_none()
+    }
+
+    fn note_call(&mut self, client: u64) {
         self.waste = self.waste.saturating_sub(1);
         let Some(left) = self.slow_clients.get_mut(&client) else { return };
         *left -= 1;
@@ -52,8 +61,9 @@ impl GroupBackoff {
     }
 
     /// Notes that a call had to leave its group for this `reason`. The next calls of its `client` run alone.
-    pub(super) fn note_unfit(&mut self, client: Option<u64>, reason: Ungrouped) {
+    pub(crate) fn note_unfit(&mut self, client: Option<u64>, reason: Ungrouped) {
         self.reason = Some(reason);
+        self.latest_obstacle = Some(reason);
         self.waste = (self.waste + SLOW_CALL_WASTE).min(WASTE_CAP);
         let Some(client) = client else { return };
         // This also drops the entries of clients that have left.
@@ -64,13 +74,14 @@ impl GroupBackoff {
     }
 
     /// Notes that a group has saved so many `commits`.
-    pub(super) fn note_saving(&mut self, commits: u32) {
+    pub(crate) fn note_saving(&mut self, commits: u32) {
         self.waste = self.waste.saturating_sub(commits * COMMIT_SAVING);
     }
 
     /// Notes that a group with so many `calls` of the script had too many, for this `reason`.
-    pub(super) fn note_excess(&mut self, calls: usize, reason: Ungrouped) {
+    pub(crate) fn note_excess(&mut self, calls: usize, reason: Ungrouped) {
         self.reason = Some(reason);
+        self.latest_obstacle = Some(reason);
         self.debt = (self.debt + calls * CALLS_PER_PLACE / 2).min((CALLS_MAX - 1) * CALLS_PER_PLACE);
     }
 

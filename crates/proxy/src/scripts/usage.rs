@@ -16,9 +16,9 @@ use weft_copies::{CrossShardCommand, Profile, Search};
 use weft_redis::command::script::Unproven;
 use weft_redis::resp::{ReplyWriter, Request};
 use weft_routing::slot_map::Mode;
-use weft_scripts::plan::{CallPlan, Ungrouped};
+use weft_scripts::plan::CallPlan;
 
-use super::group_backoff::{CALLS_MAX, GroupBackoff};
+use super::group_backoff::GroupBackoff;
 use crate::clients::call::script_name as name;
 
 /// The usage of scripts by their digest, and of functions by their name.
@@ -40,8 +40,6 @@ pub(crate) struct Usage {
     apart: Option<[Bytes; 2]>,
     /// Why the latest unproven call had no proof. `None` if all calls had one.
     unproven: Option<Unproven>,
-    /// Why the latest call on copies that could not join a group could not. `None` if all could.
-    ungrouped: Option<Ungrouped>,
     backoff: GroupBackoff,
     /// The latest cross-shard calls. A reader analyses them without the lock.
     latest: Arc<ScriptCalls>,
@@ -69,47 +67,15 @@ impl Usages {
         }
     }
 
-    /// Notes the `obstacle` that keeps the call `request` of `client` out of groups. Returns it, or else one that earlier calls have shown.
-    pub(crate) fn note_obstacle(&self, request: &Request, client: u64, mut obstacle: Option<Ungrouped>) -> Option<Ungrouped> {
-        self.update(&name(request), |usage| {
-            obstacle = obstacle.or(usage.backoff.obstacle(client));
-            usage.backoff.note_call(client);
-            usage.ungrouped = obstacle.or(usage.ungrouped);
-        });
-        obstacle
+    /// Lets `change` have the back-off of the script of `request`.
+    pub(crate) fn with_backoff<T>(&self, request: &Request, change: impl FnOnce(&mut GroupBackoff) -> T) -> T {
+        self.update(&name(request), |usage| change(&mut usage.backoff))
     }
 
-    /// Notes that the call `request` had to leave its group for this `reason`. The next calls of its `client` run alone.
-    pub(crate) fn note_unfit(&self, request: &Request, client: Option<u64>, reason: Ungrouped) {
-        self.update(&name(request), |usage| {
-            usage.backoff.note_unfit(client, reason);
-            usage.ungrouped = Some(reason);
-        });
-    }
-
-    /// Notes that a group with so many `calls` of the script of `request` had too many, for this `reason`.
-    pub(crate) fn note_excess(&self, request: &Request, calls: usize, reason: Ungrouped) {
-        self.update(&name(request), |usage| {
-            usage.backoff.note_excess(calls, reason);
-            usage.ungrouped = Some(reason);
-        });
-    }
-
-    /// The size of a group that the call `request` may still join.
-    pub(crate) fn group_calls_max(&self, request: &Request) -> usize {
+    /// What `read` finds in that back-off. A script gets no entry for this.
+    pub(crate) fn of_backoff<T>(&self, request: &Request, read: impl FnOnce(&GroupBackoff) -> T) -> T {
         let name = name(request);
-        self.lock().get(&name[..]).map_or(CALLS_MAX, |usage| usage.backoff.calls_max())
-    }
-
-    /// Notes that so many calls of the script of `request` have shared the commit of an earlier call.
-    pub(crate) fn note_saving(&self, request: &Request, calls: u32) {
-        self.update(&name(request), |usage| usage.backoff.note_saving(calls));
-    }
-
-    /// Whether earlier calls keep the call `request` of `client` out of groups.
-    pub(crate) fn is_barred(&self, request: &Request, client: u64) -> bool {
-        let name = name(request);
-        self.lock().get(&name[..]).is_some_and(|usage| usage.backoff.obstacle(client).is_some())
+        read(self.lock().get(&name[..]).map_or(&GroupBackoff::default(), |usage| &usage.backoff))
     }
 
     /// Notes a call that `search` has computed on copies.
@@ -156,7 +122,7 @@ impl Usages {
     pub(crate) fn write(&self, reply: &mut ReplyWriter<'_>, mode: Mode, shows_keys: bool) {
         let scripts = self.costliest();
         reply.array(scripts.len());
-        for (name, Usage { calls, cross_shard_calls, runs, time, apart, latest, unproven, ungrouped, .. }) in scripts {
+        for (name, Usage { calls, cross_shard_calls, runs, time, apart, latest, unproven, backoff, .. }) in scripts {
             let apart = apart.as_ref().filter(|_| shows_keys);
             reply.map(11);
             reply.bulk(b"script");
@@ -175,23 +141,14 @@ impl Usages {
             let advice = apart.and_then(|_| latest.advice());
             let tag = advice.as_ref().map(|advice| &advice.hash_tag);
             let rule = advice.as_ref().filter(|_| mode == Mode::Static).and_then(|advice| advice.affinity.as_ref());
-            for (field, text) in [("hash-tag", tag), ("affinity", rule)] {
-                reply.bulk(field.as_bytes());
-                match text {
-                    Some(text) => reply.bulk(text.as_bytes()),
-                    None => reply.null(),
-                }
-            }
+            write_text(reply, "hash-tag", tag);
+            write_text(reply, "affinity", rule);
             write_proof(reply, unproven);
-            reply.bulk(b"ungrouped-reason");
-            match ungrouped {
-                Some(reason) => reply.bulk(reason.to_string().as_bytes()),
-                None => reply.null(),
-            }
+            write_text(reply, "ungrouped-reason", backoff.latest_obstacle);
         }
     }
 
-    fn update(&self, name: &[u8], change: impl FnOnce(&mut Usage)) {
+    fn update<T>(&self, name: &[u8], change: impl FnOnce(&mut Usage) -> T) -> T {
         let mut all = self.lock();
         if let Some(usage) = all.get_mut(name) {
             return change(usage);
@@ -202,7 +159,7 @@ impl Usages {
             let median = *times.select_nth_unstable(KEPT_MAX / 2).1;
             all.retain(|_, usage| usage.time > median);
         }
-        change(all.entry(name.to_vec()).or_default());
+        change(all.entry(name.to_vec()).or_default())
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<Vec<u8>, Usage>> {
@@ -214,9 +171,14 @@ impl Usages {
 pub(crate) fn write_proof(reply: &mut ReplyWriter<'_>, unproven: Option<Unproven>) {
     reply.bulk(b"proven");
     reply.integer(i64::from(unproven.is_none()));
-    reply.bulk(b"unproven-reason");
-    match unproven {
-        Some(reason) => reply.bulk(reason.to_string().as_bytes()),
+    write_text(reply, "unproven-reason", unproven);
+}
+
+/// Writes a `field` of a map whose value is a text or null.
+fn write_text(reply: &mut ReplyWriter<'_>, field: &str, value: Option<impl ToString>) {
+    reply.bulk(field.as_bytes());
+    match value {
+        Some(value) => reply.bulk(value.to_string().as_bytes()),
         None => reply.null(),
     }
 }

@@ -113,7 +113,7 @@ impl Services {
         let computed = command.set_script(on_copies, &self.engine.shards);
         self.tracker.remember_given(&computed);
         let obstacle = command.plan().and_then(|plan| plan.ungrouped);
-        Ok(cache.usages.note_obstacle(&command.request, executor.client_id, obstacle).is_none())
+        Ok(cache.usages.with_backoff(&command.request, |backoff| backoff.admit(executor.client_id, obstacle)))
     }
 
     /// Computes `commands` when they have their keys. If `search` says that they may group, other calls that wait for the same keys may go

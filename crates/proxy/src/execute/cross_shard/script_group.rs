@@ -23,6 +23,7 @@ use weft_txn::{ExecError, Executed};
 use super::compute::Notes;
 use crate::execute::script::planning::call_of;
 use crate::execute::{Executor, Services};
+use crate::scripts::group_backoff::GroupBackoff;
 
 /// The calls of one client, in their order. There are several if they come from a pipeline.
 pub(crate) struct Calls {
@@ -124,7 +125,8 @@ impl Executor {
         let mut command = on_copies(plan)?;
         let plan = CopiesPlan::new(&script, &call, &planner.circumstances);
         command.set_script(ScriptOnCopies::new(script, plan, self.caller.clone()), &services.engine.shards);
-        let may_join = command.plan()?.ungrouped.is_none() && !services.scripts.cache.usages.is_barred(&command.request, self.client_id);
+        let obstacle = || services.scripts.cache.usages.of_backoff(&command.request, |backoff| backoff.obstacle(self.client_id));
+        let may_join = command.plan()?.ungrouped.or_else(obstacle).is_none();
         let conditional = Vec::from_iter(command.conditional_keys().map(Bytes::copy_from_slice));
         command.add_hidden_keys(&conditional, &map).ok()?;
         let are_well = command.places().all(|place| services.engine.shards.is_well(place.shard));
@@ -146,7 +148,7 @@ impl Executor {
 impl Services {
     /// Whether the back-off of their scripts lets `commands` into a group of so many `calls`.
     fn admits(&self, commands: &[CrossShardCommand], calls: usize) -> bool {
-        by_script(commands).all(|alike| calls <= self.scripts.cache.usages.group_calls_max(&alike[0].request))
+        by_script(commands).all(|alike| calls <= self.scripts.cache.usages.of_backoff(&alike[0].request, GroupBackoff::calls_max))
     }
 
     /// Records how a group of `commands` has fared. If it had too many calls, the next groups of their scripts are smaller.
@@ -155,11 +157,11 @@ impl Services {
         if has_succeeded {
             self.counts.count(Counter::WayScriptGroup);
             for calls in by_script(&commands[1..]) {
-                usages.note_saving(&calls[0].request, calls.len() as u32);
+                usages.with_backoff(&calls[0].request, |backoff| backoff.note_saving(calls.len() as u32));
             }
         } else if let Some(reason) = search.excess {
             for calls in by_script(commands) {
-                usages.note_excess(&calls[0].request, calls.len(), reason);
+                usages.with_backoff(&calls[0].request, |backoff| backoff.note_excess(calls.len(), reason));
             }
         }
     }
@@ -167,8 +169,9 @@ impl Services {
     /// Charges the back-off of their scripts for those `commands` that had to leave their group. `client_of` gives the client whose next
     /// calls must run alone, by the index of such a call.
     pub(super) fn note_unfit_calls(&self, commands: &[CrossShardCommand], search: &Search, client_of: impl Fn(usize) -> Option<u64>) {
+        let usages = &self.scripts.cache.usages;
         for index in &search.unfit {
-            self.scripts.cache.usages.note_unfit(&commands[*index].request, client_of(*index), Ungrouped::Slow);
+            usages.with_backoff(&commands[*index].request, |backoff| backoff.note_unfit(client_of(*index), Ungrouped::Slow));
         }
     }
 }
