@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use weft_redis::command::{self, Flags, Keys, Part, Touch, Writes, is_harmless_write};
-use weft_redis::resp::{Proto, Request, Value, is_option, parse_integer};
+use weft_redis::resp::{Proto, Request, Value, is_option, parse_integer, parse_number};
 use weft_shards::upstream::give_way;
 use weft_txn::ExecError;
 use weft_txn::protocol::packed::Packed;
@@ -174,8 +174,7 @@ impl Call {
 
     /// The integer at position `at`, if a server reads it as one. It is cut to a size that no value reaches, so sums cannot overflow.
     pub(super) fn integer(&self, at: usize) -> Option<i64> {
-        let text = std::str::from_utf8(self.arg(at)).ok()?;
-        text.parse::<i64>().ok().filter(|number| number.to_string() == text).map(|number| number.clamp(-HUGE, HUGE))
+        parse_integer(self.arg(at)).map(|number| number.clamp(-HUGE, HUGE))
     }
 
     /// The count at position `at`, which is the last word or missing.
@@ -200,7 +199,7 @@ impl Call {
             Part::Move | Part::Ack => (3, 1, HUGE),
             Part::Scored(width) => {
                 let first = self.behind(2, "nx xx gt lt ch incr");
-                score(self.arg(first)).map(|_| (first + width - 1, width, HUGE))?
+                parse_number::<f64>(self.arg(first)).map(|_| (first + width - 1, width, HUGE))?
             }
             Part::Fields(step) => {
                 let at = (2..self.argc()).find(|at| self.is(*at, "fields"))?;
@@ -261,10 +260,6 @@ impl Call {
         let end = (6..self.argc()).find(|at| self.is(*at, options)).unwrap_or(self.argc());
         (end..self.argc()).all(|at| self.is(at, options) || self.integer(at).is_some()).then_some(end)
     }
-}
-
-pub(super) fn score(text: &[u8]) -> Option<f64> {
-    std::str::from_utf8(text).ok()?.parse().ok()
 }
 
 /// Above any length, and any time in milliseconds of this century.

@@ -83,13 +83,11 @@ impl CrossShardCommand {
 
     /// Whether its script, which has ended with `reply`, has needed more than its declared keys and their groups.
     pub fn has_left_its_groups(&self, reply: &[u8], affinity: &Affinity) -> bool {
-        let groups = self.declared_groups(affinity);
-        let is_outside = |name: &[u8]| affinity.group(name).is_none_or(|group| !groups.contains(group));
         // A script that raises an error may not have come to the keys that weft has added beforehand.
         let has_raised = is_error(reply) && memmem::find(reply, b" script: ").is_some();
         let may_be_unused =
             |name: &[u8]| has_raised && self.computed_keys().iter().any(|computed| computed.is_certain && computed.text == name);
-        !self.views.is_empty() || self.hidden_key_names().any(|name| is_outside(name) && !may_be_unused(name))
+        !self.views.is_empty() || !self.foreign_keys(affinity).all(may_be_unused)
     }
 
     /// Whether it is a script that may use the keys of a group without declaring them.
@@ -97,10 +95,10 @@ impl CrossShardCommand {
         self.is_script() && !self.declared_groups(affinity).is_empty()
     }
 
-    /// How many of its hidden keys are outside the groups of its declared ones.
-    pub fn count_foreign_keys(&self, affinity: &Affinity) -> usize {
+    /// Its hidden keys outside the groups of its declared ones.
+    pub fn foreign_keys(&self, affinity: &Affinity) -> impl Iterator<Item = &[u8]> {
         let groups = self.declared_groups(affinity);
-        self.hidden_key_names().filter(|name| affinity.group(name).is_none_or(|group| !groups.contains(group))).count()
+        self.hidden_key_names().filter(move |name| affinity.group(name).is_none_or(|group| !groups.contains(group)))
     }
 
     fn computed_keys(&self) -> &[KeyName] {

@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use memchr::memchr;
-use weft_redis::resp::{Request, Value, parse_integer};
+use weft_redis::resp::{Request, Value, parse_integer, parse_number};
 use weft_scripts::sandbox::Setting;
 use weft_txn::ExecError;
 use weft_txn::protocol::lua_text::digest;
@@ -83,7 +83,7 @@ impl Lack {
         let [need, guess, left @ ..] = &text[..] else { return None };
         let image = || {
             let (expires, payload) = left.split_at(memchr(b' ', left)?);
-            Some(Image::new(Content::Dump(text.slice_ref(&payload[1..])), std::str::from_utf8(expires).ok()?.parse().ok()?))
+            Some(Image::new(Content::Dump(text.slice_ref(&payload[1..])), parse_number(expires)?))
         };
         let guess = match guess {
             b'a' if left.is_empty() => Guess::Absent(None),
@@ -195,7 +195,7 @@ impl<'a> Iterator for Words<'a> {
 }
 
 fn number(word: &[u8]) -> Result<usize, ExecError> {
-    std::str::from_utf8(word).ok().and_then(|word| word.parse().ok()).ok_or(ExecError::Unreachable)
+    parse_number(word).ok_or(ExecError::Unreachable)
 }
 
 /// The name of a note with cut words. It also stands for later calls that are alike.

@@ -22,7 +22,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use weft_redis::command::{self, Access, DERIVING, Effect, Flags, KeyRef, Keys, Part, ValueType};
 use weft_redis::dump::{self, Format};
-use weft_redis::resp::Request;
+use weft_redis::resp::{Request, parse_number};
 use weft_routing::route::{self, Place, Routed};
 use weft_shards::upstream::{give_way, reply_room};
 use weft_txn::ExecError;
@@ -406,7 +406,7 @@ impl<'a> Log<'a> {
     /// The time in the word number `at` of `call`. `unit` is as in the options of SET. `None` if it is a point during the run.
     fn read_expiry(&self, call: &Call, unit: &[u8], at: usize) -> Option<Expiry> {
         let unit = unit.to_ascii_lowercase();
-        let number: i64 = str::from_utf8(call.arg(at)).ok()?.parse().ok()?;
+        let number: i64 = parse_number(call.arg(at))?;
         let time_ms = number.checked_mul(if unit.starts_with(b"p") { 1 } else { 1000 })?;
         let is_absolute = unit.ends_with(b"at");
         let has_passed = if is_absolute { time_ms <= *self.period.start() } else { time_ms <= 0 };

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use weft_metrics::Limit;
 use weft_redis::command::Lookup;
-use weft_redis::resp::error_reply;
+use weft_redis::resp::{error_reply, parse_number};
 use weft_shards::upstream::reply_room;
 use weft_txn::ExecError;
 
@@ -42,7 +42,7 @@ pub fn of_elements(replies: &[Bytes]) -> usize {
 /// The number of elements in `reply`; 0 unless it is an array.
 pub(super) fn length(reply: &[u8]) -> usize {
     let digits = reply.strip_prefix(b"*").and_then(|rest| rest.split(|byte| *byte == b'\r').next());
-    digits.and_then(|digits| std::str::from_utf8(digits).ok()?.parse().ok()).unwrap_or(0)
+    digits.and_then(parse_number).unwrap_or(0)
 }
 
 /// What a key's `name` takes beyond one of usual length. Locks, records, reads and each command on its copy repeat it.

@@ -58,10 +58,9 @@ pub(crate) fn request(
     let is_refused = is_called_so && !says_so && !flags.is_empty();
     let [verb, name] = if is_refused { ["EVAL_RO".into(), form.text.clone()] } else { compute_shard.head(&form.text, &form.digest) };
     let most = limits.undeclared.min(GUESSES_MIN.max(4 * command.keys.len()) + command.listed());
-    let clients: Vec<Bytes> = command.keys.iter().map(|(key, _)| command.request.arg_bytes(key.index as usize)).collect();
     let (copies, number) = (setting.copies(), |number: usize| Bytes::from(number.to_string()));
     let mut words = vec![verb, name, number(command.keys.len())];
-    words.extend(clients.iter().map(|key| Bytes::from([&copies[..], key].concat())));
+    words.extend(command.key_names().map(|key| Bytes::from([&copies[..], key].concat())));
     words.extend(script.caller.as_ref().map(|caller| caller.rights.clone()));
     words.push(setting.argument(most).into());
     let Limits { stand_ins, reads_kept, reads, .. } = limits;
@@ -76,7 +75,7 @@ pub(crate) fn request(
         words.extend([name.clone(), number(view.len())]);
         words.extend(view.iter().cloned());
     }
-    words.extend(command.request.args_from(ARGUMENTS + clients.len()).map(Bytes::copy_from_slice));
+    words.extend(command.request.args_from(ARGUMENTS + command.keys.len()).map(Bytes::copy_from_slice));
     words.extend(for_runner);
     Request::new(&words)
 }
@@ -88,7 +87,7 @@ const GUESSES_MIN: usize = 4096;
 /// A request that the server answers like the call of an unknown script. It has the keys of `command`, so that it goes where they are.
 pub(crate) fn unknown(command: &CrossShardCommand, name: impl Fn(&[u8]) -> Bytes) -> Request {
     let mut words = vec![command.request.arg_bytes(0), Bytes::from(NOBODY), Bytes::from(command.keys.len().to_string())];
-    words.extend(command.keys.iter().map(|(key, _)| name(command.request.arg(key.index as usize))));
+    words.extend(command.key_names().map(name));
     Request::new(&words)
 }
 

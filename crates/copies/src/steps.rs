@@ -132,15 +132,12 @@ impl<'a> Steps<'a> {
         let (mut commands, map) = (Vec::with_capacity(self.steps.len()), computations.shards.upstreams.map());
         self.as_sent.clear();
         for (index, step) in self.steps.iter_mut().enumerate() {
+            if let Step::Plain(command) | Step::AsSent(command) = step {
+                command.keys.iter_mut().for_each(|(_, place)| *place = place.followed(&map));
+            }
             match step {
-                Step::Plain(command) => {
-                    command.keys.iter_mut().for_each(|(_, place)| *place = place.followed(&map));
-                    commands.push(CrossShardCommand::clone(command));
-                }
-                Step::AsSent(command) => {
-                    command.keys.iter_mut().for_each(|(_, place)| *place = place.followed(&map));
-                    self.as_sent.push(AsSent::new(index, commands.len(), command));
-                }
+                Step::Plain(command) => commands.push(CrossShardCommand::clone(command)),
+                Step::AsSent(command) => self.as_sent.push(AsSent::new(index, commands.len(), command)),
                 Step::Sort(sorting) => {
                     self.search.forget();
                     commands.extend(sorting.begin(computations)?);

@@ -24,8 +24,9 @@ pub(crate) mod usage;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use weft_redis::command::{self, CommandSpec, Flags, Handling};
-use weft_redis::resp::Request;
+use weft_redis::resp::{Request, Value};
 use weft_routing::route::{Place, Routed};
 use weft_routing::slot_map::ShardId;
 use weft_scripts::Script;
@@ -103,6 +104,12 @@ pub(crate) fn is_loaded_by(reply: &[u8]) -> bool {
     ];
     let Some(error) = reply.strip_prefix(b"-ERR ") else { return true };
     !REJECTIONS.iter().any(|rejection| error.starts_with(rejection))
+}
+
+/// The value in a shard's `reply`, unless that is an error.
+pub(crate) fn unrefused(reply: Bytes) -> Result<Value, ExecError> {
+    let value = Value::parse(&reply).map_err(|_| ExecError::Unreachable)?;
+    if value.error().is_some() { Err(ExecError::Refused(reply)) } else { Ok(value) }
 }
 
 /// Addresses one of weft's own requests to `place`. It has no client's keys, so it gets no lock check.

@@ -40,7 +40,7 @@ pub use error::{ProtocolError, ReplyError};
 pub use frame::{EXEC, Frame, FrameWriter, MULTI, Pieces, to_owned_frame};
 pub use info::Info;
 pub use limits::Limits;
-pub use line::{head_len, integer as parse_integer, write_head};
+pub use line::{head_len, integer as parse_integer, parse_number, write_head};
 pub use option::{c_string, is_option};
 pub use reply::{Value, elements};
 pub use request::Request;

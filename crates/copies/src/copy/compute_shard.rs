@@ -28,7 +28,7 @@ use bytes::Bytes;
 use memchr::memmem;
 use weft_redis::command::{Flags, Handling, KeyRef, Touch, ValueType, may_wait, with_least_wait};
 use weft_redis::dump;
-use weft_redis::resp::{EXEC, MULTI, Proto, Request, ServerError, Value, elements, is_error};
+use weft_redis::resp::{EXEC, MULTI, Proto, ReplyWriter, Request, ServerError, Value, elements, is_error, parse_number};
 use weft_routing::route::Place;
 use weft_routing::slot_map::ShardId;
 use weft_scripts::sandbox::{Options, Setting, Token};
@@ -83,15 +83,9 @@ pub(crate) fn places(items: &[Item]) -> Vec<Place> {
     let weigh = |alike: &[Item]| {
         let place = alike[0].place;
         let version = alike.iter().map(|item| item.version).max();
-        (
-            place,
-            (
-                version,
-                alike[0].clock_lag_ms(earliest_ms),
-                Reverse(copied[&place.shard] / HEAVY_BYTES),
-                alike.iter().map(Item::bytes).sum::<usize>(),
-            ),
-        )
+        let heavy_values = copied[&place.shard] / HEAVY_BYTES;
+        let bytes: usize = alike.iter().map(Item::bytes).sum();
+        (place, (version, alike[0].clock_lag_ms(earliest_ms), Reverse(heavy_values), bytes))
     };
     let mut places = Vec::from_iter(items.chunk_by(|one, next| one.place == next.place).map(weigh));
     places.sort_by_key(|(_, weight)| Reverse(*weight));
@@ -181,8 +175,7 @@ impl<'a> Script<'a> {
             given.requests(&name).into_iter().for_each(|request| script.push(Role::Copy(index), request));
             copy.tally().for_each(|request| script.push(Role::Scaffold, request));
             if item.write && item.partial_copy.is_none() && copy.dump().is_none() {
-                script.add(item.place.db, Role::Before(index), &[b"DUMP", &name[..]]);
-                script.add(item.place.db, Role::Expiry, &[b"PEXPIRETIME", &name[..]]);
+                script.dump(item.place.db, Role::Before(index), &item.key);
             }
         }
         for (index, command) in commands.iter().enumerate() {
@@ -195,16 +188,12 @@ impl<'a> Script<'a> {
             if command.is_script() {
                 script.push(Role::Notes, Notes::request_on(&script.copies, script.recipient()));
             } else if let Some((db, key)) = given.noted_bytes_max.and_then(|_| derived::noted_key(command)) {
-                let name = script.name(&key);
-                script.add(db, Role::Derived(index), &[b"DUMP", &name[..]]);
-                script.add(db, Role::Expiry, &[b"PEXPIRETIME", &name[..]]);
+                script.dump(db, Role::Derived(index), &key);
             }
         }
         for (index, item) in items.iter().enumerate().filter(|(_, item)| item.write) {
             give_way().await;
-            let name = script.name(&item.key);
-            script.add(item.place.db, Role::After(index), &[b"DUMP", &name[..]]);
-            script.add(item.place.db, Role::Expiry, &[b"PEXPIRETIME", &name[..]]);
+            script.dump(item.place.db, Role::After(index), &item.key);
         }
         let kind = |item: &Item| (item.place.db, !item.write && item.copy.is_some());
         for alike in items.chunk_by(|one, next| kind(one) == kind(next)).flat_map(|alike| alike.chunks(UNLINKED_MAX)) {
@@ -436,6 +425,13 @@ impl<'a> Script<'a> {
         self.push(role, Request::new(args));
     }
 
+    /// Reads the copy of `key`, and then its expiry time.
+    fn dump(&mut self, db: u32, role: Role, key: &[u8]) {
+        let name = self.name(key);
+        self.add(db, role, &[b"DUMP", &name[..]]);
+        self.add(db, Role::Expiry, &[b"PEXPIRETIME", &name[..]]);
+    }
+
     fn push(&mut self, role: Role, request: Request) {
         self.requests.push(request.into_bytes());
         self.roles.push(role);
@@ -454,9 +450,7 @@ impl<'a> Script<'a> {
                 // MOVE names one argument twice.
                 command.keys.iter().for_each(|(key, _)| args[key.index as usize] = self.name(command.request.arg(key.index as usize)));
                 // A cursor means nothing to a copy, so a scan ends with one page of all elements.
-                if matches!(command.spec.name, "hscan" | "sscan" | "zscan")
-                    && str::from_utf8(&args[2]).is_ok_and(|at| at.parse::<u64>().is_ok())
-                {
+                if matches!(command.spec.name, "hscan" | "sscan" | "zscan") && parse_number::<u64>(&args[2]).is_some() {
                     args[2] = digits(0);
                     args.extend(["COUNT".into(), digits(i32::MAX)]);
                 }
@@ -471,10 +465,7 @@ impl<'a> Script<'a> {
         // The name of a copy is this prefix and the client's name.
         let (prefix, is_error) = (self.name(b""), is_error(reply));
         let mut named = memmem::find_iter(reply, &prefix).peekable();
-        let names: HashSet<&[u8]> = match named.peek() {
-            Some(_) => command.keys.iter().map(|(key, _)| command.request.arg(key.index as usize)).collect(),
-            None => HashSet::new(),
-        };
+        let names: HashSet<&[u8]> = if named.peek().is_some() { command.key_names().collect() } else { HashSet::new() };
         let (mut out, mut rest) = (Vec::new(), 0);
         for at in named {
             let key_at = at + prefix.len();
@@ -486,7 +477,7 @@ impl<'a> Script<'a> {
                 && let Some(name) = names.get(&reply[key_at..string.end - 2])
             {
                 out.extend_from_slice(&reply[rest..string.start]);
-                out.extend(bulk(name));
+                ReplyWriter::new(&mut out, Proto::Resp2).bulk(name);
                 rest = string.end;
             }
         }
@@ -501,7 +492,7 @@ impl<'a> Script<'a> {
 /// The milliseconds in a `reply` to TIME.
 fn unix_ms(reply: &Bytes) -> Option<i64> {
     let time = Value::parse(reply).ok()?;
-    let part = |at: usize| std::str::from_utf8(time.items()?.get(at)?.text()?).ok()?.parse::<i64>().ok();
+    let part = |at: usize| parse_number::<i64>(time.items()?.get(at)?.text()?);
     part(0)?.checked_mul(1000)?.checked_add(part(1)? / 1000)
 }
 
@@ -519,13 +510,9 @@ const UNLINKED_MAX: usize = 128;
 fn string_at(reply: &[u8], text: usize) -> Option<Range<usize>> {
     let head = reply[..text].strip_suffix(b"\r\n")?;
     let start = head.iter().rposition(|byte| !byte.is_ascii_digit()).filter(|at| head[*at] == b'$')?;
-    let len: usize = std::str::from_utf8(&head[start + 1..]).ok()?.parse().ok()?;
+    let len: usize = parse_number(&head[start + 1..])?;
     let end = text.checked_add(len)?.checked_add(2)?;
     reply.get(text..end)?.ends_with(b"\r\n").then_some(start..end)
-}
-
-fn bulk(text: &[u8]) -> Vec<u8> {
-    [format!("${}\r\n", text.len()).as_bytes(), text, b"\r\n"].concat()
 }
 
 #[cfg(test)]

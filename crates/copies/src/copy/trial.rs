@@ -23,10 +23,9 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures::future::join_all;
 use memchr::memmem;
-use weft_metrics::Counter;
-use weft_metrics::Limit;
+use weft_metrics::{Counter, Limit};
 use weft_redis::dump::{self, Format};
-use weft_redis::resp::{Info, Proto, Request, Value, error_reply, is_error};
+use weft_redis::resp::{Info, Proto, Request, Value, error_reply, is_error, parse_number};
 use weft_routing::route::{Place, Site};
 use weft_routing::slot_map::ShardId;
 use weft_scripts::sandbox::{Setting, Token};
@@ -179,7 +178,7 @@ pub(crate) async fn within_bulk_limit(node: &Rc<Node>, sizes: impl Iterator<Item
         return Ok(());
     }
     let replies = read_node(node, 0, Proto::Resp2, &[Request::new(&["CONFIG", "GET", "proto-max-bulk-len"])]).await;
-    let limit = || std::str::from_utf8(Value::parse(replies.as_ref().ok()?.first()?).ok()?.items()?.get(1)?.text()?).ok()?.parse().ok();
+    let limit = || parse_number(Value::parse(replies.as_ref().ok()?.first()?).ok()?.items()?.get(1)?.text()?);
     match limit() {
         Some(limit) if longest > limit => {
             Limit::ShardBulkBytes.log();

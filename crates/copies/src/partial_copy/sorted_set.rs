@@ -1,12 +1,12 @@
 //! The rules for sorted sets. A partial copy has the first and the last members, those that the calls name, and those in their ranges.
 
 use weft_redis::command::Part;
-use weft_redis::resp::{Value, c_string};
+use weft_redis::resp::{Value, c_string, parse_number};
 
 use super::hint::Hint;
 use super::trace::{Trace, plain};
 use super::wanted::End;
-use crate::call::{Call, HUGE, score};
+use crate::call::{Call, HUGE};
 
 pub(super) fn rule(trace: &mut Trace<'_>, call: &Call) -> Option<Hint> {
     match (call.touch.part, call.name) {
@@ -78,9 +78,10 @@ fn rank(trace: &mut Trace<'_>, call: &Call) -> Option<Hint> {
 
 /// How many omitted members have a score between two bounds, as ZCOUNT takes them.
 fn omitted_between(trace: &mut Trace<'_>, min: &[u8], max: &[u8]) -> Option<i64> {
-    let bound = |text: &[u8]| Some((score(text.strip_prefix(b"(").unwrap_or(text))?, !text.starts_with(b"(")));
+    let bound = |text: &[u8]| Some((parse_number::<f64>(text.strip_prefix(b"(").unwrap_or(text))?, !text.starts_with(b"(")));
     let ((low, with_low), (high, with_high)) = (bound(min)?, bound(max)?);
-    let scores = trace.item.copy.as_ref()?.arguments("ZADD").flat_map(|pairs| pairs.iter().step_by(2)).filter_map(|text| score(text));
+    let texts = trace.item.copy.as_ref()?.arguments("ZADD").flat_map(|pairs| pairs.iter().step_by(2));
+    let scores = texts.filter_map(|text| parse_number::<f64>(text));
     let present = scores.filter(|score| (low < *score || with_low && low == *score) && (*score < high || with_high && *score == high));
     let present = present.count() as i64;
     match trace.original(&[b"ZCOUNT", min, max]) {

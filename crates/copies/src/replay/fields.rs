@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use weft_redis::dump::{self, Format};
-use weft_redis::resp::{Request, Value};
+use weft_redis::resp::{Request, Value, parse_number};
 
 use crate::call::Call;
 use crate::copy::image::{Content, Image, with_key};
@@ -35,7 +35,7 @@ impl ExpiringFields {
         let values = BTreeMap::from_iter(pairs.map(|[name, value]| (name, value)));
         let mut fields = BTreeMap::new();
         for words in image.arguments("HPEXPIREAT") {
-            let expires_ms = str::from_utf8(&words[0]).ok()?.parse().ok()?;
+            let expires_ms = parse_number(&words[0])?;
             for name in words.iter().skip(3) {
                 fields.insert(name.clone(), Field { value: Bytes::clone(values.get(name)?), expires_ms });
             }

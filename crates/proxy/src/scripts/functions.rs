@@ -32,7 +32,7 @@ use weft_txn::ExecError;
 use self::databases::DatabaseUse;
 use self::fetched::{Fetched, FetchedFunctions};
 use self::stamp::Stamp;
-use super::{Scripts, digest_of, routed_to};
+use super::{Scripts, digest_of, routed_to, unrefused};
 use crate::paused::or_detour;
 
 /// What this process remembers about libraries.
@@ -184,8 +184,7 @@ impl Scripts {
             self.detours.read(&[read], Proto::Resp2).await?.pop().map(Ok)
         };
         let reply = or_detour(pin!(self.engine.shards.one_shard(shard, request, 0, Proto::Resp2)), detour).await?;
-        let list = Value::parse(&reply).map_err(|_| ExecError::Unreachable)?;
-        if list.error().is_some() { Err(ExecError::Refused(reply)) } else { Ok(list) }
+        unrefused(reply)
     }
 }
 

@@ -33,7 +33,7 @@ use weft_settings::threshold::Threshold;
 use weft_txn::{ExecError, internal_keys, part};
 
 use super::table::Origin;
-use super::{DIGEST_BYTES, Scripts, digest_of, is_by_text, routed_to};
+use super::{DIGEST_BYTES, Scripts, digest_of, is_by_text, routed_to, unrefused};
 use crate::barrier::Barrier;
 use crate::paused::or_detour;
 
@@ -271,9 +271,7 @@ impl Scripts {
 
     async fn call_store(&self, words: &[&[u8]]) -> Result<Value, ExecError> {
         let routed = routed_to(self.store_place()?, Request::new(words)).ok_or(ExecError::Unreachable)?;
-        let reply = self.detours.single_command(&routed, Proto::Resp2, false).await?;
-        let value = Value::parse(&reply).map_err(|_| ExecError::Unreachable)?;
-        if value.error().is_some() { Err(ExecError::Refused(reply)) } else { Ok(value) }
+        unrefused(self.detours.single_command(&routed, Proto::Resp2, false).await?)
     }
 
     /// The store is where the empty key would be.

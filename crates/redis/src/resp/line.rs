@@ -41,6 +41,11 @@ pub fn integer(text: &[u8]) -> Option<i64> {
     if canonical { std::str::from_utf8(text).ok()?.parse().ok() } else { None }
 }
 
+/// A whole text as a number of any type, by Rust's rules.
+pub fn parse_number<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
+    std::str::from_utf8(text).ok()?.parse().ok()
+}
+
 /// Appends the head of a frame of `kind` with this count or length.
 #[inline(always)]
 pub fn write_head(out: &mut Vec<u8>, kind: u8, number: usize) {

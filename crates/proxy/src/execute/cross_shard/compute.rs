@@ -309,7 +309,7 @@ impl Services {
         }
         let map = self.upstreams.map();
         let max = self.undeclared_keys_max();
-        if search.undeclared_max > max && commands.iter().map(|command| command.count_foreign_keys(map.affinity())).sum::<usize>() > max {
+        if search.undeclared_max > max && commands.iter().flat_map(|command| command.foreign_keys(map.affinity())).count() > max {
             return Err(too_many_keys(max));
         }
         Ok(())

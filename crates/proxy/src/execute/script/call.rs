@@ -166,15 +166,21 @@ impl ScriptCall {
 
     /// The commands of its link without the guard, in a form that any proxy can run on any server.
     pub(crate) fn by_text(&self) -> Vec<Routed> {
-        let mut commands = self.link.commands().to_vec();
-        commands[0] = renamed(&commands[0], "EVAL", self.shard_text());
-        commands
+        self.renamed("EVAL", self.shard_text())
     }
 
     /// The same for a server that has just got the text.
     pub(super) fn by_digest(&self) -> Vec<Routed> {
+        self.renamed("EVALSHA", self.shard_digest())
+    }
+
+    /// The commands of its link, with another `verb` and another `name` of its script. It stays read-only if it is.
+    fn renamed(&self, verb: &str, name: &[u8]) -> Vec<Routed> {
         let mut commands = self.link.commands().to_vec();
-        commands[0] = renamed(&commands[0], "EVALSHA", self.shard_digest());
+        let call = &mut commands[0];
+        let verb = if call.writes() { verb.to_owned() } else { format!("{verb}_RO") };
+        call.request = Request::new(&Vec::from_iter([verb.as_bytes(), name].into_iter().chain(call.request.args_from(2))));
+        call.spec = command::lookup(&call.request).unwrap_or(call.spec);
         commands
     }
 
@@ -231,11 +237,4 @@ impl Strayed {
         services.scripts.cache.usages.note(&self.run.routed.request, 1, 0, Duration::ZERO);
         self.refusal
     }
-}
-
-/// `call` with another `verb` and another `name` of its script. It stays read-only if it is.
-fn renamed(call: &Routed, verb: &str, name: &[u8]) -> Routed {
-    let verb = if call.writes() { verb.to_owned() } else { format!("{verb}_RO") };
-    let request = Request::new(&Vec::from_iter([verb.as_bytes(), name].into_iter().chain(call.request.args_from(2))));
-    Routed { spec: command::lookup(&request).unwrap_or(call.spec), request, ..call.clone() }
 }

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use weft_copies::room;
-use weft_redis::resp::{Proto, Request, Value};
+use weft_redis::resp::{Proto, Request, Value, parse_number};
 use weft_routing::slot_map::ShardId;
 use weft_txn::scan::{FIRST_SCRIPT_CURSOR, Holder, Step};
 use weft_txn::{ExecError, Filter};
@@ -42,7 +42,7 @@ impl Services {
             names: if round == 0 { count } else { (count / 4).max(GROWTH).saturating_mul(growth) },
             visits: count.saturating_mul(4).max(VISITS_MIN).saturating_mul(growth),
         };
-        let given = number(cursor).filter(|cursor| *cursor != FIRST_SCRIPT_CURSOR);
+        let given = parse_number(cursor).filter(|cursor| *cursor != FIRST_SCRIPT_CURSOR);
         let mut view = vec![Bytes::copy_from_slice(cursor)];
         for Page { names, next } in self.pages(Scan { filter, count }, given, budget).await? {
             view.extend([next.to_string().into(), names.len().to_string().into()]);
@@ -105,7 +105,8 @@ impl Services {
         let value = Value::parse(&reply).map_err(|_| ExecError::Unreachable)?;
         let Some(pairs) = value.items().filter(|pairs| pairs.len() >= 2) else { return Err(ExecError::Refused(reply)) };
         let map = self.upstreams.map();
-        let page = |[next, names]: &[Value; 2]| Some(Page { names: users_own(&map, shard, names).collect(), next: number(next.text()?)? });
+        let page =
+            |[next, names]: &[Value; 2]| Some(Page { names: users_own(&map, shard, names).collect(), next: parse_number(next.text()?)? });
         pairs.as_chunks::<2>().0.iter().map(page).collect::<Option<_>>().ok_or(ExecError::Unreachable)
     }
 
@@ -129,10 +130,6 @@ impl Services {
         let reply = self.engine.shards.one_shard(shard, &Request::new(&words), scan.filter.db, Proto::Resp2).await?;
         Ok((reply, visits))
     }
-}
-
-pub(super) fn number<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
-    std::str::from_utf8(text).ok()?.parse().ok()
 }
 
 const GROWTH: usize = 16;

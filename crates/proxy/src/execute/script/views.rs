@@ -8,14 +8,14 @@
 use bytes::Bytes;
 use weft_copies::{CrossShardCommand, room};
 use weft_redis::command;
-use weft_redis::resp::{Proto, Request, Value};
+use weft_redis::resp::{Proto, Request, Value, parse_number};
 use weft_routing::plan::Pending;
 use weft_routing::route;
 use weft_routing::slot_map::{ShardId, SlotMap};
 use weft_txn::{ExecError, Filter};
 
-use super::scan::number;
 use crate::execute::Services;
+use crate::scripts::unrefused;
 
 impl Services {
     /// Gives a script the views with these `names`, which its last run has lacked. Returns whether that run has guessed all of them right.
@@ -64,7 +64,7 @@ impl Services {
             _ => {
                 let words = Vec::from_iter(command.split(|byte| *byte == b':'));
                 let [_, cursor, count, round] = words[..] else { return Err(ExecError::Unreachable) };
-                let (count, round) = number(count).zip(number(round)).ok_or(ExecError::Unreachable)?;
+                let (count, round) = parse_number(count).zip(parse_number(round)).ok_or(ExecError::Unreachable)?;
                 self.scan_view(Filter { db, pattern, kind }, count, cursor, round).await
             }
         }
@@ -82,7 +82,7 @@ impl Services {
         let spec = command::lookup(&request).map_err(|_| ExecError::Unreachable)?;
         let reply = self.pubsub.run(Pending { spec, request }, Proto::Resp2).await?;
         room::afford(room::of_elements(std::slice::from_ref(&reply))).await?;
-        let value = Value::parse(&reply).ok().filter(|value| value.error().is_none()).ok_or(ExecError::Refused(reply))?;
+        let value = unrefused(reply)?;
         let word = |element: &Value| element.integer().map(|number| number.to_string().into()).or_else(|| element.text().cloned());
         Ok(value.items().unwrap_or(std::slice::from_ref(&value)).iter().filter_map(word).collect())
     }
@@ -102,9 +102,7 @@ impl Services {
     async fn names_of_all_shards(&self, db: u32, request: &Request) -> Result<Vec<Bytes>, ExecError> {
         let replies = self.engine.shards.every_shard(request, db, Proto::Resp2).await?;
         room::afford(room::of_elements(&replies)).await?;
-        let told = |reply: &Bytes| Value::parse(reply).ok().filter(|value| value.error().is_none());
-        let replies = replies.iter().map(|reply| told(reply).ok_or_else(|| ExecError::Refused(reply.clone())));
-        let replies = replies.collect::<Result<Vec<Value>, ExecError>>()?;
+        let replies = replies.into_iter().map(unrefused).collect::<Result<Vec<_>, _>>()?;
         let map = self.upstreams.map();
         Ok(map.ids().zip(&replies).flat_map(|(shard, names)| users_own(&map, shard, names)).collect())
     }

@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use weft_redis::resp::{Request, Value};
+use weft_redis::resp::{Request, Value, parse_number};
 use weft_routing::route::INTERNAL_PREFIX;
 
 /// What a server has told about its libraries at one moment.
@@ -32,7 +32,7 @@ impl Stamp {
     pub(super) fn parse(reply: &Value, asked: Instant) -> Option<Self> {
         let [version, commands] = reply.items()? else { return None };
         let commands_since_reset = match commands.text() {
-            Some(digits) => Some(str::from_utf8(digits).ok()?.parse().ok()?),
+            Some(digits) => Some(parse_number(digits)?),
             None => None,
         };
         Some(Self { version: Bytes::copy_from_slice(version.text()?), commands_since_reset, asked, answered: Instant::now() })
