@@ -8,21 +8,24 @@
 local commands, rights = require('commands'), require('rights')
 local args, try, rest = ARGV, redis.pcall, 2
 
--- Runs the first SETs of a static shard by one check and one MSET, unless one of their keys is locked. Returns the position behind them.
-local function set_together(lock_set)
-  local words, count = {}, 0
-  for at = 2, math.min(#args, 3000), 3 do
-    if args[at] ~= lock_set then break end
-    words[count + 1], words[count + 2], count = args[at + 1], args[at + 2], count + 2
-  end
+-- The first SETs of a static shard share one check and one MSET, unless one of their keys is locked.
+if args[2] == '__weft:g' and args[5] == args[2] then
+  local lock_set, last = args[2], 5
+  while last < 3000 and args[last + 3] == lock_set do last = last + 3 end
+  -- A table that begins with enough room costs less than one that grows.
+  local words, count = { unpack(args, 3, last + 2) }, 0
   if try('EXISTS', lock_set) ~= 0 then
-    local locks = {}
-    for at = 1, count, 2 do locks[at], locks[at + 1] = '__weft:x:' .. words[at], '__weft:s:' .. words[at] end
-    if try('EXISTS', unpack(locks)) ~= 0 then return 2 end
+    for at = 3, last + 1, 3 do
+      words[count + 1], words[count + 2], count = '__weft:x:' .. args[at], '__weft:s:' .. args[at], count + 2
+    end
   end
-  return try('MSET', unpack(words)).err and 2 or 2 + count / 2 * 3
+  if count == 0 or try('EXISTS', unpack(words, 1, count)) == 0 then
+    count = 0
+    for at = 3, last + 1, 3 do words[count + 1], words[count + 2], count = args[at], args[at + 1], count + 2 end
+    if not try('MSET', unpack(words, 1, count)).err then rest = last + 3 end
+    if rest > #args then return count / 2 end
+  end
 end
-if args[5] == '__weft:g' and args[2] == args[5] then rest = set_together(args[2]) end
 
 -- The usual runs are SETs of free keys. All checks come first, which costs a server less than taking turns.
 local first = rest
