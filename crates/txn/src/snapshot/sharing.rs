@@ -72,6 +72,11 @@ impl Snapshots {
         self.read_shared(commands, proto, Effort::WithoutLocks).await
     }
 
+    /// Like [`try_read`](Self::try_read), for a reader that has a better way than a second try.
+    pub async fn try_read_once(self: &Rc<Self>, commands: Vec<Routed>, proto: Proto) -> Result<Option<Vec<Bytes>>, ExecError> {
+        self.read_shared(commands, proto, Effort::OneTry).await
+    }
+
     async fn read_shared(self: &Rc<Self>, commands: Vec<Routed>, proto: Proto, effort: Effort) -> Result<Option<Vec<Bytes>>, ExecError> {
         let is_small = commands.iter().map(|command| command.keys.len()).sum::<usize>() <= KEYS_MAX
             && commands.iter().map(|command| command.request.bytes().len()).sum::<usize>() <= REQUEST_BYTES_MAX;

@@ -141,10 +141,10 @@ impl<'a> Unit<'a> {
         }
     }
 
-    /// Runs reads as one snapshot, unless that would need locks.
+    /// Runs reads as one snapshot, unless a key changes or is locked meanwhile.
     pub(super) async fn try_snapshot(&self) {
         let reads = Vec::from_iter(self.jobs.iter().flat_map(|job| job.unconditional_commands()).cloned());
-        match self.executor.services.engine.snapshots.try_read(reads, self.executor.proto).await.transpose() {
+        match self.executor.services.engine.snapshots.try_read_once(reads, self.executor.proto).await.transpose() {
             Some(Ok(replies)) if self.may_hide_refusal(&replies) => {}
             Some(replies) => self.conclude(replies),
             None => {}
