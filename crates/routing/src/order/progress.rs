@@ -21,6 +21,11 @@ impl Progress {
         may_send
     }
 
+    /// Whether `round` or a later one is sent.
+    pub fn has_sent(self, round: u64) -> bool {
+        self.last_sent >= round
+    }
+
     /// Notes that `round` has left a request unrun. Returns whether that may go again. Otherwise it has to fail.
     pub fn leave_unrun(&mut self, round: u64) -> bool {
         let may_repeat = self.last_sent <= round;

@@ -323,7 +323,8 @@ impl Schedule {
         }
         self.baton_place = jobs[jobs.len() - 1].profile.baton_place();
         let is_ordered = runner.executor.services.config.pipeline_order == PipelineOrder::All;
-        let turn = if is_ordered { self.turns.next(number) } else { Turns::default().next(number) };
+        let is_free = matches!(manner, Manner::Free);
+        let turn = if is_ordered { self.turns.next(number, is_free) } else { Turns::default().next(number, is_free) };
         let way = if matches!(manner, Manner::Continued(_)) { Counter::WayLastingBaton } else { Counter::WayLockAhead };
         runner.executor.services.counts.add(way, u64::from(!turn.is_first()));
         let window = Rc::clone(&jobs[0].window);

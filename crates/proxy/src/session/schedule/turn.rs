@@ -12,6 +12,8 @@ pub(super) struct Turns {
     progress: Rc<Cell<Progress>>,
     /// Resolves when the last round is fixed.
     last: Option<oneshot::Receiver<()>>,
+    /// The number of the last round that takes no locks.
+    last_free: u64,
 }
 
 /// The place of one round among them. Dropping it before it is [fixed](Self::fix) cancels all later rounds.
@@ -24,16 +26,21 @@ pub(super) struct Turn {
 }
 
 impl Turns {
-    /// The turn of the next round, which has this number.
-    pub(super) fn next(&mut self, round: u64) -> Turn {
+    /// The turn of the next round, which has this number. It takes no locks if it `is_free`.
+    pub(super) fn next(&mut self, round: u64, is_free: bool) -> Turn {
+        if is_free {
+            self.last_free = round;
+        }
         let (fixed, last) = oneshot::channel();
         let earlier = self.last.replace(last);
         Turn { round, is_first: earlier.is_none(), progress: Rc::clone(&self.progress), earlier: earlier.into(), fixed: Some(fixed).into() }
     }
 
-    /// See [`Progress::may_go_on`].
+    /// Whether a further round may begin. Each round without locks takes a round trip of its own. So later ones ask for their locks only when
+    /// it is sent, or they would keep other clients from their keys for all of that time.
     pub(super) fn may_go_on(&self) -> bool {
-        self.progress.get().may_go_on()
+        let progress = self.progress.get();
+        progress.may_go_on() && progress.has_sent(self.last_free)
     }
 }
 
@@ -70,5 +77,25 @@ impl Turn {
         let result = change(&mut progress, self.round);
         self.progress.set(progress);
         result
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    #[test]
+    fn no_round_begins_behind_one_without_locks_until_that_is_sent() {
+        let mut turns = Turns::default();
+        let locked = turns.next(1, false);
+        assert!(turns.may_go_on());
+        let free = turns.next(2, true);
+        assert_eq!(locked.take().now_or_never(), Some(true));
+        locked.fix();
+        assert!(!turns.may_go_on());
+        assert_eq!(free.take().now_or_never(), Some(true));
+        assert!(turns.may_go_on());
     }
 }
