@@ -50,6 +50,20 @@ fn reads_between_scripts_see_the_writes_before_them() {
     }
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs a quiet machine")]
+#[test]
+fn the_first_reads_of_a_connection_share_one_hold() {
+    let shards = Shards::start(Mode::Static, Flavor::main(), 3);
+    let weft = setup(&shards, "all").start();
+    let keys = keys(&shards, "k", 15);
+    eventually(PATIENCE, "each shard gets one hold", || {
+        let before = calls(&shards, "sadd");
+        let replies = pipeline(&mut weft.client(), keys.iter().map(|key| format!("SET {key} {key}; GET {key}")));
+        assert_eq!(replies, Vec::from_iter(keys.iter().flat_map(|key| [Reply::ok(), key.as_str().into()])));
+        calls(&shards, "sadd") - before == 3
+    });
+}
+
 #[test]
 fn a_locked_key_holds_back_only_the_requests_behind_it_on_its_own_connection() {
     for mode in Mode::ALL {

@@ -15,7 +15,7 @@ use foldhash::fast::FixedState;
 /// How many requests of each kind a connection may have in flight.
 #[derive(Default)]
 pub(crate) struct Pace {
-    limits: RefCell<BTreeMap<u64, usize>>,
+    limits: RefCell<BTreeMap<Kind, usize>>,
     /// How many permits exist, and what they take of [`CAPACITY`].
     permits: Cell<usize>,
     permitted_load: Cell<usize>,
@@ -24,27 +24,34 @@ pub(crate) struct Pace {
 /// The part of [`CAPACITY`] that a script takes while the direct route has it in flight.
 pub(crate) struct Permit {
     pace: Rc<Pace>,
-    kind: u64,
+    kind: Kind,
     load: usize,
     /// How many scripts were in flight with it when it was sent, itself included.
     in_flight: usize,
 }
 
+/// Requests that share a limit.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Kind {
+    hash: u64,
+    first_limit: usize,
+}
+
 /// A request that has been answered.
 pub(super) struct Sample {
-    pub(super) kind: u64,
+    pub(super) kind: Kind,
     pub(super) reply_bytes: usize,
 }
 
 impl Pace {
     /// The part of [`CAPACITY`] that a request of `kind` takes.
-    pub(super) fn load(&self, kind: u64) -> usize {
-        CAPACITY / self.limits.borrow().get(&kind).copied().unwrap_or(LIMIT_FIRST)
+    pub(super) fn load(&self, kind: Kind) -> usize {
+        CAPACITY / self.limits.borrow().get(&kind).copied().unwrap_or(kind.first_limit)
     }
 
     /// Notes requests that have run together, behind requests of the `earlier` kinds. Any of their kinds may have taken all of the time that
     /// has `elapsed`.
-    pub(super) fn note(&self, mut samples: Vec<Sample>, earlier: &[u64], elapsed: Duration, reply_timeout: Duration) {
+    pub(super) fn note(&self, mut samples: Vec<Sample>, earlier: &[Kind], elapsed: Duration, reply_timeout: Duration) {
         samples.sort_unstable_by_key(|sample| sample.kind);
         for alike in samples.chunk_by(|one, next| one.kind == next.kind) {
             let largest = alike.iter().map(|sample| sample.reply_bytes).fold(0, usize::max);
@@ -56,7 +63,7 @@ impl Pace {
 
     /// A permit for one more call of `script`, which is a text or a digest. `None` if replies have to come first.
     pub(crate) fn admit(self: &Rc<Self>, script: &[u8]) -> Option<Permit> {
-        let kind = kind(&[script]);
+        let kind = Kind::new(&[script], false);
         let load = self.load(kind);
         if self.permitted_load.get() + load > CAPACITY {
             return None;
@@ -72,12 +79,12 @@ impl Pace {
     }
 
     /// Raises the limit of `kind` for so many `replies`, and cuts it to `ceiling`.
-    fn grow(&self, kind: u64, replies: usize, ceiling: usize) {
+    fn grow(&self, kind: Kind, replies: usize, ceiling: usize) {
         let mut limits = self.limits.borrow_mut();
         if limits.len() == KINDS_MAX && !limits.contains_key(&kind) {
             limits.pop_first();
         }
-        let limit = limits.entry(kind).or_insert(LIMIT_FIRST);
+        let limit = limits.entry(kind).or_insert(kind.first_limit);
         *limit = (*limit + GROWTH * replies).min(ceiling).clamp(1, CAPACITY);
     }
 }
@@ -96,9 +103,11 @@ impl Drop for Permit {
     }
 }
 
-/// The kind of a request with these scripts, or with commands of these names.
-pub(super) fn kind(names: &[&[u8]]) -> u64 {
-    FixedState::default().hash_one(names)
+impl Kind {
+    /// The kind of a request with these scripts, or with commands of these names.
+    pub(super) fn new(names: &[&[u8]], is_quick_read: bool) -> Self {
+        Self { hash: FixedState::default().hash_one(names), first_limit: if is_quick_read { QUICK_READS_FIRST } else { LIMIT_FIRST } }
+    }
 }
 
 /// How many requests fit into the time-out and the memory, if `count` of them have taken `elapsed`, with replies of up to `reply_bytes`.
@@ -112,6 +121,9 @@ fn ceiling(count: usize, reply_bytes: usize, elapsed: Duration, reply_timeout: D
 pub(super) const CAPACITY: usize = 1 << 16;
 
 const LIMIT_FIRST: usize = 2;
+
+/// A read such as GET takes no time, and can be repeated if its reply is too large.
+const QUICK_READS_FIRST: usize = 64;
 
 /// Each reply allows so many more requests.
 const GROWTH: usize = 8;
@@ -128,13 +140,14 @@ mod tests {
 
     #[test]
     fn requests_that_come_one_by_one_from_afar_may_still_fill_the_way() {
-        let limit_behind = |earlier: &[u64]| {
+        let [own, other] = [b"own", b"foe"].map(|name| Kind::new(&[name], false));
+        let limit_behind = |earlier: &[Kind]| {
             let pace = Pace::default();
             for _ in 0..20 {
-                pace.note(vec![Sample { kind: 1, reply_bytes: 10 }], earlier, Duration::from_millis(100), Duration::from_secs(4));
+                pace.note(vec![Sample { kind: own, reply_bytes: 10 }], earlier, Duration::from_millis(100), Duration::from_secs(4));
             }
-            CAPACITY / pace.load(1)
+            CAPACITY / pace.load(own)
         };
-        assert_eq!([limit_behind(&[]), limit_behind(&[2, 2, 2]), limit_behind(&[1, 1, 1])], [10, 10, 40]);
+        assert_eq!([limit_behind(&[]), limit_behind(&[other; 3]), limit_behind(&[own; 3])], [10, 10, 40]);
     }
 }

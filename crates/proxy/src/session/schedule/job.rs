@@ -6,7 +6,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use smallvec::SmallVec;
 use weft_metrics::Counter;
-use weft_redis::command::{Handling, returns_data};
+use weft_redis::command::{Flags, Handling, returns_data};
 use weft_redis::resp::{Proto, ReplyWriter};
 use weft_routing::order::profile::{Profile, UnitKind};
 use weft_routing::order::retry::Retry;
@@ -25,7 +25,7 @@ use crate::execute::script::call::ScriptCall;
 use crate::execute::script::chain::Chained;
 use crate::execute::{Executor, Services};
 use crate::session::client::Client;
-use crate::session::pace::{self, Sample};
+use crate::session::pace::{Kind, Sample};
 use crate::window::Window;
 
 /// A command, or the commands of an EXEC.
@@ -38,7 +38,7 @@ pub(super) struct Job {
     pub(super) call: Option<Box<ScriptCall>>,
     pub(super) profile: Profile,
     /// The key under which the [pace] records it, unless its reply is certainly small.
-    pub(super) pace_key: Option<u64>,
+    pub(super) pace_key: Option<Kind>,
     /// Set after a try that has failed.
     retry: Cell<Option<Retry>>,
     pub(super) stage: Cell<Stage>,
@@ -260,8 +260,8 @@ fn call_of(executor: &Executor, script: &mut Routed) -> Option<ScriptCall> {
     ScriptCall::new(executor, script)
 }
 
-/// A hash of the script of `plans`, or of the names of their commands that return stored data.
-fn pace_key(plans: &[Plan]) -> Option<u64> {
+/// The kind of `plans`, by their script or by the names of their commands that return stored data.
+fn pace_key(plans: &[Plan]) -> Option<Kind> {
     let mut names = SmallVec::<&[u8], 4>::new();
     for (spec, request) in plans.iter().filter(|plan| plan.message().is_none()).filter_map(Plan::request) {
         if spec.handling == Handling::Script {
@@ -270,7 +270,8 @@ fn pace_key(plans: &[Plan]) -> Option<u64> {
             names.push(spec.name.as_bytes());
         }
     }
-    (!names.is_empty()).then(|| pace::kind(&names))
+    let is_quick_read = matches!(plans, [Plan::OneShard(read)] if read.spec.flags.contains(Flags::READONLY | Flags::FAST));
+    (!names.is_empty()).then(|| Kind::new(&names, is_quick_read))
 }
 
 /// A larger request fills its round trips by itself.

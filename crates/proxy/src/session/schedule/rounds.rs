@@ -348,7 +348,7 @@ struct Runner {
     claim: Rc<Claim>,
     pace: Rc<Pace>,
     /// What the pace calls the jobs that were under way when the round began.
-    earlier_kinds: Vec<u64>,
+    earlier_kinds: Vec<pace::Kind>,
     contention: Rc<Contention>,
     /// Keeps keys on their shards until the round has ended.
     _running: Running,
