@@ -171,7 +171,6 @@ impl Window {
     /// Adds the entry of a job. Jobs stand behind all direct requests.
     pub(crate) fn push_scheduled(&self, sent: Sent) {
         self.inner.borrow_mut().push(State::Scheduled, RequestClass::Read, None, Some(sent));
-        self.note_costly();
     }
 
     /// Adds the entry of an exclusive request. Until [`end_exclusive`](Self::end_exclusive), whatever the session passes to

@@ -28,7 +28,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 use weft_metrics::Counter;
-use weft_redis::command::{is_unbounded_read, returns_data};
+use weft_redis::command::is_unbounded_read;
 use weft_redis::resp::{EXEC, MULTI, Proto, Request};
 use weft_routing::primary_term::PrimaryTerm;
 use weft_routing::route::{Place, Routed};
@@ -104,16 +104,6 @@ impl Link {
     /// Whether it is a client's script.
     pub fn is_script(&self) -> bool {
         self.script.is_some()
-    }
-
-    /// Whether it may run in one script with the links of other clients. A large reply must not cost them theirs, so the script has to be
-    /// able to withhold it.
-    pub(crate) fn may_share_script(&self, proto: Proto) -> bool {
-        let may_be_large =
-            |Routed { spec, request, .. }: &Routed| if spec.is_write() { returns_data(spec, request) } else { is_unbounded_read(spec) };
-        let is_size_checked = if self.writes { !self.commands.iter().any(may_be_large) } else { self.checked_commands.is_some() };
-        let survives_lua = self.commands.iter().all(|command| part::reply_survives_lua(command, proto));
-        self.script.is_none() && self.conditions.is_empty() && is_size_checked && survives_lua
     }
 
     /// Whether it is a script that may read the server's clock.

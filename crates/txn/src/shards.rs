@@ -227,11 +227,6 @@ impl Shards {
         RevivalLimits { soon_ms, very_soon_ms, bytes_max: self.config.compute_bytes_max as u64 }
     }
 
-    /// Whether a hold that writes no record may keep locks at `places`.
-    pub fn may_hold<'a>(&self, places: impl Iterator<Item = &'a Place>) -> bool {
-        self.refuse_unfit(places, || false).is_ok()
-    }
-
     /// Whether a transaction that writes may keep locks at `places`.
     pub fn may_lock<'a>(&self, places: impl Iterator<Item = &'a Place>) -> bool {
         self.refuse_unfit(places, || true).is_ok()

@@ -33,6 +33,7 @@ mod share;
 mod turn;
 mod unit;
 
+use std::rc::Rc;
 use std::task::{Context, Poll};
 
 use weft_redis::resp::ReplyWriter;
@@ -84,10 +85,17 @@ impl Scheduler {
         if !client.claim.grow(buffered + job.weight) {
             return Err((pending, Obstacle::Size));
         }
-        client.note_write(&pending, transaction.queue());
+        let plain = job.plans.first().and_then(Plan::routed).filter(|_| job.profile.is_plain);
+        // A plain command has tried the direct route first, which has noted its write.
+        if plain.is_none() {
+            client.note_write(&pending, transaction.queue());
+        }
         client.leave_replicas();
         let sent = transaction.take_queue(client).map_or(Sent::Command(pending), Sent::Transaction);
         client.window.push_scheduled(sent);
+        if !plain.is_some_and(|command| client.context.clients.slow_log.is_quick([command])) {
+            client.window.note_costly();
+        }
         self.schedule.get_or_insert_default().push(job);
         Ok(ticket)
     }
@@ -151,7 +159,7 @@ impl Scheduler {
 }
 
 /// The job for the queued plans. `None` if their `exec` needs the session.
-fn job_of_exec(client: &Client, transaction: &mut Transaction, exec: &Pending, ticket: u64) -> Option<Job> {
+fn job_of_exec(client: &Client, transaction: &mut Transaction, exec: &Pending, ticket: u64) -> Option<Rc<Job>> {
     let context = &client.context;
     if transaction.is_watching() || context.monitor.is_any() {
         return None;

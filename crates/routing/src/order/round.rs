@@ -130,7 +130,9 @@ impl RoundPolicy {
     /// As many of the first `requests` as can be a held group.
     fn group<'a>(self, requests: &[Waiting<'a>], may_lock: impl Fn(usize) -> bool) -> Vec<Waiting<'a>> {
         let mut group: Vec<Waiting<'a>> = Vec::with_capacity(requests.len());
-        let mut components = Components::with_capacity(requests.len());
+        let minds_common_keys = |profile: &Profile| profile.reads_clock || matches!(profile.unit_kind, UnitKind::TwoPhase(_));
+        let needs_components = requests.iter().any(|request| minds_common_keys(request.profile));
+        let mut components = needs_components.then(|| Components::with_capacity(requests.len()));
         let mut last_publisher = None;
         let mut has_transaction = false;
         for request in requests {
@@ -139,7 +141,7 @@ impl RoundPolicy {
                 break;
             }
             // The group would keep all of its locks for one more round trip with each such script.
-            if profile.reads_clock && components.has_key_of(profile) {
+            if profile.reads_clock && components.as_ref().is_some_and(|all| all.has_key_of(profile)) {
                 break;
             }
             // A commit releases its locks, so it cannot wait for a message.
@@ -147,7 +149,8 @@ impl RoundPolicy {
             let passes_message = last_publisher.is_some_and(|publisher| has_transaction || self.must_send_at_once(publisher));
             let delays_first =
                 profile.demand() == Demand::Commit && group.first().is_some_and(|first| first.profile.demand() < Demand::Commit);
-            if passes_message || delays_first || depends_on_any(profile, &group) || !can_run_held(profile, components.add(profile)) {
+            let contents = components.as_mut().map_or(Contents::empty(), |all| all.add(profile));
+            if passes_message || delays_first || depends_on_any(profile, &group) || !can_run_held(profile, contents) {
                 break;
             }
             group.push(*request);

@@ -47,7 +47,7 @@ pub struct KeyLock {
 
 impl KeyLock {
     /// `keys` in the order that scripts use: exclusive ones first.
-    pub(super) fn exclusive_first(keys: &[Self]) -> impl Iterator<Item = &Self> {
+    pub(super) fn exclusive_first(keys: &[Self]) -> impl Iterator<Item = &Self> + Clone {
         keys.iter().filter(|lock| lock.is_exclusive()).chain(keys.iter().filter(|lock| !lock.is_exclusive()))
     }
 
@@ -104,6 +104,22 @@ pub struct Command {
 }
 
 impl Kind {
+    /// The client's reply to `request`, for the one that a script returned. An integer that Lua could not hold came as a string.
+    pub(super) fn restore(self, request: &Request, reply: Bytes) -> Bytes {
+        if let Self::Native(proto) = self {
+            return native_reply::restore(request, proto, reply);
+        }
+        if !matches!(self, Self::WideInteger(_)) || !reply.starts_with(b"$") {
+            return native_reply::with_own_null(request, reply);
+        }
+        let digits = reply.split(|byte| *byte == b'\n').nth(1).unwrap_or_default();
+        let mut integer = BytesMut::with_capacity(digits.len() + 2);
+        integer.put_u8(b':');
+        integer.put_slice(digits);
+        integer.put_u8(b'\n');
+        integer.freeze()
+    }
+
     /// The letter that the scripts use for it.
     pub(super) fn letter(self) -> &'static [u8] {
         match self {
@@ -180,20 +196,9 @@ impl Command {
         Some(restored)
     }
 
-    /// The client's reply for the one that a script returned. An integer that Lua could not hold came as a string.
+    /// The client's reply for the one that a script returned.
     pub(crate) fn restore(&self, reply: Bytes) -> Bytes {
-        if let Kind::Native(proto) = self.kind {
-            return native_reply::restore(&self.request, proto, reply);
-        }
-        if !matches!(self.kind, Kind::WideInteger(_)) || !reply.starts_with(b"$") {
-            return native_reply::with_own_null(&self.request, reply);
-        }
-        let digits = reply.split(|byte| *byte == b'\n').nth(1).unwrap_or_default();
-        let mut integer = BytesMut::with_capacity(digits.len() + 2);
-        integer.put_u8(b':');
-        integer.put_slice(digits);
-        integer.put_u8(b'\n');
-        integer.freeze()
+        self.kind.restore(&self.request, reply)
     }
 }
 

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use weft_redis::resp::{Pieces, Value, is_error};
 
 use super::fields::Fields;
-use super::internal_keys::{EXCLUSIVE, HOLDS, LOCK_SET, RECORD, SHARED};
+use super::internal_keys::{EXCLUSIVE, HOLDS, LOCK_SET, RECORD, SHARED, WAITERS};
 use super::script::Script;
-use super::{Batch, KeyLock, Participant, Terms, TxnId, internal_keys};
+use super::{Batch, KeyLock, Participant, Terms, TxnId};
 
 /// Whether `reply` says that the server has refused to run a script. The error of a script that has stopped half way names its line.
 pub(crate) fn has_not_run(reply: &[u8]) -> bool {
@@ -23,12 +23,24 @@ pub(crate) fn fits(batch: &Batch) -> bool {
 
 /// The hold of the keys of several batches at one shard, in their order.
 pub fn holds(terms: &Terms, batches: &[&Batch]) -> Pieces {
-    holds_of(terms, batches, false)
+    let keys = batches.iter().flat_map(|batch| &batch.keys);
+    let members = batches.iter().map(|batch| (&batch.participant, KeyLock::exclusive_first(&batch.keys)));
+    holds_of(terms, members, keys, false)
 }
 
 /// The same for a shared hold, which takes the locks that are free. Each participant answers what it has [`Taken`].
-pub(crate) fn free_holds(terms: &Terms, batches: &[&Batch]) -> Pieces {
-    holds_of(terms, batches, true)
+pub(crate) fn free_holds<'a>(terms: &Terms, members: impl Members<'a>) -> Pieces {
+    // Each command finds out by itself whether it may use its keys.
+    holds_of(terms, members, [], true)
+}
+
+/// Participants, each with the locks that it is asked for. The exclusive ones come first.
+pub(crate) trait Members<'a>: Iterator<Item = (&'a Participant, Self::Locks)> + Clone {
+    type Locks: Iterator<Item = &'a KeyLock> + Clone;
+}
+
+impl<'a, L: Iterator<Item = &'a KeyLock> + Clone, I: Iterator<Item = (&'a Participant, L)> + Clone> Members<'a> for I {
+    type Locks = L;
 }
 
 /// The locks that a participant has given to a shared hold.
@@ -59,33 +71,34 @@ impl Taken {
     }
 }
 
-fn holds_of(terms: &Terms, batches: &[&Batch], is_shared: bool) -> Pieces {
+/// The script also checks the right to write the `checked_keys`.
+fn holds_of<'a>(terms: &Terms, members: impl Members<'a>, checked_keys: impl IntoIterator<Item = &'a KeyLock>, is_shared: bool) -> Pieces {
     let tid = terms.tid.name();
-    let mut call = Script::Holds.begin(0, 1 + batches.len(), size_of_locks(batches));
-    // Under a shared hold, each command finds out by itself whether it may use its keys.
-    let checked_keys = batches.iter().flat_map(|batch| &batch.keys).take_while(|_| !is_shared);
+    let size = members.clone().map(|(_, locks)| SLOT_BYTES + 2 * HEAD_BYTES * locks.count()).sum();
+    let member_count = members.clone().count();
+    let mut call = Script::Holds.begin(0, 1 + member_count, size);
     call.arg(of(terms.tid).number(terms.tid.start_ms).number(terms.lease_ms.into()).flag(is_shared).mset_args(checked_keys).bytes());
-    for Batch { participant: at, keys, .. } in batches {
-        let mut listed = Fields::for_names(1 + keys.len());
-        write_own_locks(listed.list(keys.len()), at, keys);
-        let exclusive = keys.iter().filter(|lock| lock.is_exclusive()).count();
-        let mut fields = Fields::for_names(6 + 3 * keys.len());
-        fields.name(at, LOCK_SET, b"").name(at, HOLDS, b"").number(keys.len() as u64).number(exclusive as u64).packed(&listed);
+    let [mut fields, mut listed] = [(); 2].map(|()| Fields::with_capacity(size / member_count.max(1)));
+    for (at, locks) in members {
+        let count = locks.clone().count();
+        let exclusive = locks.clone().filter(|lock| lock.is_exclusive()).count();
+        write_own_locks(listed.clear().list(count), at, locks.clone());
+        fields.name(at, LOCK_SET, b"").name(at, HOLDS, b"").number(count as u64).number(exclusive as u64).packed(&listed);
         // These are the names that `locks.check` checks in `lua/lib/locks.lua`.
-        for lock in KeyLock::exclusive_first(keys) {
+        for lock in locks.clone() {
             fields.name(at, EXCLUSIVE, &lock.key);
         }
         fields.name(at, RECORD, tid.as_bytes());
-        fields.name(at, EXCLUSIVE, &internal_keys::beginning(at));
-        fields.name(at, SHARED, &internal_keys::waiters(at));
-        for lock in KeyLock::exclusive_first(keys) {
+        fields.lock_of_name(at, EXCLUSIVE, b"", b"");
+        fields.lock_of_name(at, SHARED, WAITERS, b"");
+        for lock in locks {
             if lock.is_exclusive() {
                 fields.name(at, SHARED, &lock.key);
             } else {
-                fields.name(at, EXCLUSIVE, &internal_keys::shared_lock(at, &lock.key));
+                fields.lock_of_name(at, EXCLUSIVE, SHARED, &lock.key);
             }
         }
-        call.arg(fields.bytes());
+        fields.write(&mut call);
     }
     call.finish()
 }
@@ -109,14 +122,14 @@ pub fn unlocks(tid: TxnId, batches: &[&Batch], unlocking: Unlocking) -> Pieces {
         let exclusive = keys.iter().filter(|lock| lock.is_exclusive()).count();
         let mut fields = Fields::for_names(2 + keys.len());
         fields.name(at, LOCK_SET, b"").name(at, HOLDS, b"").number(exclusive as u64);
-        write_own_locks(&mut fields, at, keys);
+        write_own_locks(&mut fields, at, KeyLock::exclusive_first(keys));
         call.arg(fields.bytes());
     }
     call.finish()
 }
 
-fn write_own_locks(fields: &mut Fields, at: &Participant, keys: &[KeyLock]) {
-    for lock in KeyLock::exclusive_first(keys) {
+fn write_own_locks<'a>(fields: &mut Fields, at: &Participant, locks: impl Iterator<Item = &'a KeyLock>) {
+    for lock in locks {
         fields.name(at, if lock.is_exclusive() { EXCLUSIVE } else { SHARED }, &lock.key);
     }
 }

@@ -22,11 +22,6 @@ impl Fields {
         Self(Vec::with_capacity(bytes))
     }
 
-    /// Adds all of `others`.
-    pub(super) fn extend(&mut self, others: &Self) -> &mut Self {
-        self.put(others.bytes())
-    }
-
     /// Reserves room for so many names of a usual length.
     pub(super) fn for_names(count: usize) -> Self {
         Self(Vec::with_capacity(32 * count))
@@ -79,6 +74,16 @@ impl Fields {
         self
     }
 
+    /// The name of the `lock` on one of weft's own names, which is of `kind` and has this `rest`.
+    pub(super) fn lock_of_name(&mut self, at: &Participant, lock: &[u8], kind: &[u8], rest: &[u8]) -> &mut Self {
+        let outer = internal_keys::Name::new(at.slot(), lock, b"");
+        let inner = internal_keys::Name::new(at.slot(), kind, rest);
+        string_head(outer.len() + inner.len(), |head| self.0.extend_from_slice(head));
+        outer.append_to(&mut self.0);
+        inner.append_to(&mut self.0);
+        self
+    }
+
     /// The common prefix of weft's names at a participant.
     pub(super) fn prefix(&mut self, at: &Participant) -> &mut Self {
         self.name(at, b"", b"")
@@ -108,16 +113,21 @@ impl Fields {
     /// Writes the fields as the next argument of `call`, and begins anew.
     pub(super) fn write(&mut self, call: &mut FrameWriter) -> &mut Self {
         call.arg(&self.0);
-        self.0.clear();
-        self
+        self.clear()
     }
 
     pub(crate) fn bytes(&self) -> &[u8] {
         &self.0
     }
 
+    pub(super) fn clear(&mut self) -> &mut Self {
+        self.0.clear();
+        self
+    }
+
+    /// Adds `bytes` that are packed already.
     #[inline(always)]
-    fn put(&mut self, bytes: &[u8]) -> &mut Self {
+    pub(super) fn put(&mut self, bytes: &[u8]) -> &mut Self {
         self.0.extend_from_slice(bytes);
         self
     }

@@ -24,6 +24,7 @@ pub(super) const HOLDS: &[u8] = b"h";
 pub(crate) const LOCK_SET: &[u8] = b"g";
 pub(super) const PROBE: &[u8] = b"w:";
 pub(super) const RECORD_INDEX: &[u8] = b"r";
+pub(super) const WAITERS: &[u8] = b"y";
 
 /// Whether `key` is internal: refused as a client's key, and hidden from clients that list keys.
 pub fn is_internal(key: &[u8]) -> bool {
@@ -127,12 +128,12 @@ pub fn flush_lock(participant: &Participant) -> Bytes {
 
 /// A name that is only locked. Its shared locks list the turnstiles of `participant` that also stop writers.
 pub(crate) fn waiters(participant: &Participant) -> Bytes {
-    internal(participant, b"y", b"")
+    internal(participant, WAITERS, b"")
 }
 
 /// A name whose shared locks list those of the [`waiters`] that let the writers of `proxy` pass.
 pub(crate) fn exemptions(participant: &Participant, proxy: u64) -> Bytes {
-    internal(participant, b"y", format!("{proxy:x}").as_bytes())
+    internal(participant, WAITERS, format!("{proxy:x}").as_bytes())
 }
 
 /// The prefixes of the internal keys at each of `participants`, separated by spaces.

@@ -18,12 +18,14 @@ pub(crate) struct Contention {
 }
 
 impl Contention {
-    pub(super) fn note_refused(&self, keys: &[u64], now: Instant) {
+    /// Notes that the locks of `keys` were refused after a `round_trip`. Asking again may then cost a hundredth of the time.
+    pub(super) fn note_refused(&self, keys: &[u64], round_trip: Duration, now: Instant) {
+        let until = now + (100 * round_trip).clamp(BUSY / 8, 2 * BUSY);
         let mut busy = self.busy.borrow_mut();
         if busy.len() >= BUSY_MAX {
             busy.retain(|_, until| now < *until && fastrand::bool());
         }
-        busy.extend(keys.iter().map(|key| (*key, now + BUSY)));
+        busy.extend(keys.iter().map(|key| (*key, until)));
     }
 
     /// Whether one of `keys` is busy `now`.

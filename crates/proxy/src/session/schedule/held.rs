@@ -5,7 +5,8 @@
 //! 2. It waits until the earlier rounds of its connection are fixed. If that takes long, it releases its locks and runs nothing.
 //! 3. Its writes across participants commit as one transaction, with the writes that share their keys. That goes first, because a refusal
 //!    releases its locks. Nothing of the group has run then, and the jobs go on separately.
-//! 4. The other jobs run as chains, each of which releases its own keys. They write no record, and need no other shard.
+//! 4. The other jobs run at their shards, in the hold's script or as chains, and release their own keys. They write no record, and need
+//!    no other shard.
 //!
 //! Messages are sent in their order, when the jobs before them have run. If jobs follow one, all keys stay locked until then.
 //!
@@ -46,9 +47,9 @@ use weft_shards::upstream::reply_room::ReplyRoom as _;
 use weft_txn::hold::Hold;
 use weft_txn::{ExecError, Executed, Unmet, condition};
 
-use self::chains::{Chains, Claimed};
-use self::locks::Locks;
-use self::results::{Portion, Results};
+use self::chains::Chains;
+use self::locks::{Claimed, Locks};
+use self::results::Results;
 use super::contention::Contention;
 use super::job::Job;
 use super::share::Share;
@@ -102,9 +103,6 @@ enum Attempt {
 async fn attempt(unit: &Unit<'_>, contention: &Contention, conditions: Conditions, turn: &Turn) -> Attempt {
     let executor = unit.executor;
     let services = &executor.services;
-    if !services.engine.shards.may_hold(unit.jobs.iter().flat_map(|job| job.places())) {
-        return Attempt::Made;
-    }
     let mut attempt = Attempt::Made;
     let work = async {
         let locks = Locks::take(executor, unit.jobs, contention).await;
@@ -163,127 +161,127 @@ enum Conditions {
 
 /// The jobs of the transaction, divided by their conditions.
 #[derive(Default)]
-struct Judged<'a> {
-    met: Vec<&'a Portion>,
-    unmet: Vec<(&'a Portion, Unmet)>,
+struct Judged {
+    met: Vec<usize>,
+    unmet: Vec<(usize, Unmet)>,
     /// Their conditions are met, but a key may expire before the prepare checks it.
-    expiring: Vec<&'a Portion>,
+    expiring: Vec<usize>,
 }
 
 impl Group<'_> {
     /// Commits the transaction, and runs the chains. After an error, no job has run.
     async fn run(&self, locks: Locks<'_>) -> Result<Attempt, ExecError> {
-        let Locks { chains, transaction, .. } = locks;
+        let Locks { sites, transaction, .. } = locks;
         match transaction {
-            Some((staged, hold)) => return Box::pin(self.run_with_transaction(&staged, hold, chains)).await,
-            None if self.jobs.iter().rev().skip(1).any(|job| job.profile.publishes) => Box::pin(self.run_with_messages(chains)).await,
-            None => self.fix_and_run(chains).await,
+            Some((staged, hold)) => return Box::pin(self.run_with_transaction(&staged, hold, sites)).await,
+            None if self.jobs.iter().rev().skip(1).any(|job| job.profile.publishes) => Box::pin(self.run_with_messages(sites)).await,
+            None => self.fix_and_run(sites).await,
         }
         Ok(Attempt::Made)
     }
 
-    async fn run_with_transaction(&self, staged: &[Portion], mut hold: Hold, chains: Vec<Claimed<'_>>) -> Result<Attempt, ExecError> {
+    async fn run_with_transaction(&self, staged: &[usize], mut hold: Hold, sites: Vec<Claimed<'_>>) -> Result<Attempt, ExecError> {
         let lease = self.executor.services.config.transactions.lease;
         let judged = timeout(lease, self.judge_conditions(staged, &mut hold)).await.unwrap_or(Err(ExecError::LockWait))?;
         // If a condition failed after a chain has written, the transaction's other jobs could not go again in their order. Nor may the
         // chains keep their keys locked until a slow shard has voted. So these jobs run outside any group.
         if !judged.expiring.is_empty() {
-            for portion in &judged.expiring {
-                self.jobs[portion.job].retry(Retry::Together(1));
+            for number in &judged.expiring {
+                self.jobs[*number].retry(Retry::Together(1));
             }
             return Ok(Attempt::Postponed);
         }
         let mut commit = Box::pin(self.commit(hold, &judged));
         match timeout(lease, &mut commit).await {
-            Ok(Ok(())) => self.fix_and_run(chains).await,
+            Ok(Ok(())) => self.fix_and_run(sites).await,
             Ok(Err(refusal)) => return Err(refusal),
             // The chains must not keep their keys for a shard that has failed under the transaction. If that is refused after all, its
             // jobs are like those of a lost hold.
-            Err(_) => drop(join(commit, self.chains(true).run(&chains)).await),
+            Err(_) => drop(join(commit, self.chains(true).run(&sites)).await),
         }
         Ok(Attempt::Made)
     }
 
     /// Runs the chains. The next round need not wait for that, unless the group publishes a message or may be cancelled.
-    async fn fix_and_run(&self, chains: Vec<Claimed<'_>>) {
+    async fn fix_and_run(&self, sites: Vec<Claimed<'_>>) {
         if !self.share.is_for_reads() && !self.jobs.iter().any(|job| job.profile.publishes) {
             self.turn.fix();
         }
-        self.chains(true).run(&chains).await;
+        self.chains(true).run(&sites).await;
     }
 
     /// Runs the chains, and keeps all locks until the messages are sent, or for a lease.
-    async fn run_with_messages(&self, chains: Vec<Claimed<'_>>) {
+    async fn run_with_messages(&self, sites: Vec<Claimed<'_>>) {
         let runner = self.chains(false);
         let mut work = pin!(async {
-            runner.run(&chains).await;
+            runner.run(&sites).await;
             self.results.close(self.turn);
             self.results.until_answered().await;
         });
         if timeout(self.executor.services.config.transactions.lease, &mut work).await.is_err() {
             self.results.give_up_messages();
-            runner.begin_releasing(&chains);
+            runner.begin_releasing(&sites);
             work.await;
         }
     }
 
     fn chains(&self, releases: bool) -> Chains<'_> {
-        Chains { executor: self.executor, results: &self.results, share: self.share, releases: releases.into() }
+        Chains { executor: self.executor, jobs: self.jobs, results: &self.results, share: self.share, releases: releases.into() }
     }
 
     /// Reads the conditions of the transaction under its locks, unless the prepare alone may check them. It may not beside chains that
     /// write, because these run without waiting for a slow prepare.
-    async fn judge_conditions<'a>(&self, staged: &'a [Portion], hold: &mut Hold) -> Result<Judged<'a>, ExecError> {
+    async fn judge_conditions(&self, staged: &[usize], hold: &mut Hold) -> Result<Judged, ExecError> {
         let services = &self.executor.services;
-        let conditions = Vec::from_iter(staged.iter().flat_map(|portion| &self.jobs[portion.job].conditions).cloned());
+        let conditions = Vec::from_iter(staged.iter().flat_map(|number| &self.jobs[*number].conditions).cloned());
         // All staged jobs write.
         let chains_write = self.jobs.iter().filter(|job| job.profile.writes).count() > staged.len();
         if conditions.is_empty() || self.conditions == Conditions::Assumed && !chains_write {
-            return Ok(Judged { met: Vec::from_iter(staged), ..Judged::default() });
+            return Ok(Judged { met: staged.to_vec(), ..Judged::default() });
         }
         let replies = hold.probe(&conditions).await?.ok_or(ExecError::LockWait)?;
         let commit_max = services.config.transactions.lease + services.config.transactions.patience;
         let fields_expire = services.engine.shards.abilities().expire_fields;
         let mut judged = Judged::default();
         let mut replies = replies.into_iter();
-        for portion in staged {
-            let conditions = &self.jobs[portion.job].conditions;
+        for &number in staged {
+            let conditions = &self.jobs[number].conditions;
             let may_expire = condition::may_end_within(conditions, replies.as_slice(), commit_max, fields_expire);
             match condition::first_unmet(conditions, &mut replies).map_err(ExecError::Refused)? {
-                Some(unmet) => judged.unmet.push((portion, unmet)),
-                None if may_expire && chains_write => judged.expiring.push(portion),
-                None => judged.met.push(portion),
+                Some(unmet) => judged.unmet.push((number, unmet)),
+                None if may_expire && chains_write => judged.expiring.push(number),
+                None => judged.met.push(number),
             }
         }
         Ok(judged)
     }
 
     /// Runs the transaction. After an error, nothing of it is applied, and its jobs have no result.
-    async fn commit(&self, hold: Hold, judged: &Judged<'_>) -> Result<(), ExecError> {
+    async fn commit(&self, hold: Hold, judged: &Judged) -> Result<(), ExecError> {
         self.commit_jobs(hold, &judged.met).await?;
-        for (portion, unmet) in &judged.unmet {
-            self.results.note(portion, Err(ExecError::Unmet(*unmet)));
+        for (number, unmet) in &judged.unmet {
+            self.results.note(*number, None, Err(ExecError::Unmet(*unmet)));
         }
         Ok(())
     }
 
-    async fn commit_jobs(&self, hold: Hold, staged: &[&Portion]) -> Result<(), ExecError> {
-        let mut replies = match hold.exec_parts(&layout::parts(self.jobs, staged.iter().copied()), None, self.executor.proto).await {
+    async fn commit_jobs(&self, hold: Hold, staged: &[usize]) -> Result<(), ExecError> {
+        let mut replies = match hold.exec_parts(&layout::parts(self.jobs, staged), None, self.executor.proto).await {
             Ok(Some(Executed::Replies(replies))) => replies.into_iter(),
             Ok(Some(Executed::WatchBroken) | None) => return Err(ExecError::LockWait),
             Err(refusal) if !refusal.may_be_applied() => return Err(refusal),
             Err(error) => {
-                for portion in staged {
-                    self.results.note(portion, Err(error.clone()));
+                for number in staged {
+                    self.results.note(*number, None, Err(error.clone()));
                 }
                 return Ok(());
             }
         };
-        for portion in staged {
-            self.results.note(portion, Ok(replies.by_ref().take(portion.positions.len()).collect()));
+        for number in staged {
+            self.results.note(*number, None, Ok(replies.by_ref().take(self.jobs[*number].commands().count()).collect()));
         }
         // The coordinator has counted one of them.
-        let transactions = staged.iter().filter(|portion| matches!(self.jobs[portion.job].profile.unit_kind, UnitKind::TwoPhase(_)));
+        let transactions = staged.iter().filter(|number| matches!(self.jobs[**number].profile.unit_kind, UnitKind::TwoPhase(_)));
         self.executor.services.counts.add(Counter::TwoPhaseCommitted, transactions.skip(1).count() as u64);
         Ok(())
     }

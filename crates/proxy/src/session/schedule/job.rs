@@ -15,6 +15,7 @@ use weft_routing::route::{self, Place, Routed};
 use weft_scripts::plan::Occasion;
 use weft_shards::upstream::Upstreams;
 use weft_txn::chain::Link;
+pub(super) use weft_txn::hold::shared::Replies;
 use weft_txn::{Condition, ExecError};
 
 use super::load::Counted;
@@ -53,9 +54,6 @@ pub(super) struct Job {
     proto: Proto,
 }
 
-/// The replies to the commands of a job.
-pub(super) type Replies = SmallVec<Bytes, 1>;
-
 /// How far a job is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
@@ -76,7 +74,7 @@ impl Job {
         ticket: u64,
         mut plans: SmallVec<Plan, 1>,
         conditions: Option<Vec<Condition>>,
-    ) -> Option<Self> {
+    ) -> Option<Rc<Self>> {
         let is_exec = conditions.is_some();
         let conditions = conditions.unwrap_or_default();
         let mut key_count = conditions.len();
@@ -92,7 +90,7 @@ impl Job {
         };
         let profile = Planned { way, plans: &plans, conditions: &conditions, is_exec, call: call.as_deref() }.profile(executor)?;
         let weight = bytes + (key_count + 1) * KEY_BYTES;
-        Some(Self {
+        Some(Rc::new(Self {
             pace_key: pace_key(&plans),
             way,
             plans,
@@ -108,7 +106,7 @@ impl Job {
             ticket,
             window: Rc::clone(&client.window),
             proto: executor.proto,
-        })
+        }))
     }
 
     /// Notes that this try has applied nothing, and how the next one is to run.
@@ -137,6 +135,15 @@ impl Job {
     /// Whether a snapshot can answer it.
     pub(super) fn is_plain_read(&self) -> bool {
         !self.profile.writes && self.call.is_none() && self.profile.unit_kind != UnitKind::Solo && self.conditions.is_empty()
+    }
+
+    /// What its participant gets, if it has only one.
+    pub(super) fn sent_commands(&self) -> SmallVec<&Routed, 1> {
+        match (&self.call, &self.plans[..]) {
+            (Some(call), _) => call.link.commands().iter().collect(),
+            (None, [Plan::OneShard(command)]) => [command].into(),
+            (None, _) => self.commands().collect(),
+        }
     }
 
     /// The link for its `commands` at one participant.

@@ -40,9 +40,10 @@ impl Planned<'_> {
         let mut keys = SmallVec::<u64, 4>::new();
         let mut used = SmallVec::new();
         for_each_key(self.plans, |name| {
-            let key = key_id(&map, name);
+            let group = map.affinity().group(name);
+            let key = name_id(group.unwrap_or(name));
             keys.push(key);
-            used.push(if self.call.is_some() { key } else { name_id(name) });
+            used.push(if self.call.is_some() || group.is_none() { key } else { name_id(name) });
         });
         if let Some(command) = &on_copies {
             keys.extend(command.hidden_key_names().map(|name| key_id(&map, name)));

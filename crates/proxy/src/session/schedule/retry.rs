@@ -43,7 +43,7 @@ pub(super) fn jobs(client: &Client, executor: &Executor, count_max: usize) -> Op
         if has_moved || !matches!(unit_kind, UnitKind::Chained(_)) {
             break;
         }
-        jobs.push(Rc::new(job));
+        jobs.push(job);
     }
     let unit = Unit::new(executor, &jobs, &client.claim);
     if unit.needs_chain() {

@@ -78,11 +78,11 @@ enum Manner {
 }
 
 impl Schedule {
-    pub(super) fn push(&mut self, job: Job) {
+    pub(super) fn push(&mut self, job: Rc<Job>) {
         self.weight += job.weight;
         self.has_atomic |= !job.profile.is_plain;
         self.has_changed = true;
-        self.jobs.push(Entry { job: Rc::new(job), unit: None });
+        self.jobs.push(Entry { job, unit: None });
     }
 
     /// See [`Scheduler::poll`](super::Scheduler::poll).

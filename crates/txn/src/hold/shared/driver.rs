@@ -1,7 +1,6 @@
 //! The task of one shared hold: it asks for the locks, sends the calls that run and release, and renews the lease.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::pin::pin;
 use std::rc::Rc;
 
@@ -17,13 +16,14 @@ use weft_redis::resp::{Pieces, Proto, elements};
 use weft_routing::route::Place;
 use weft_shards::upstream::UpstreamError;
 
+use super::Replies;
 use super::table::{Ending, Indices, Release, Table};
 use crate::failpoint::{self, Deed, Moment};
 use crate::hold::bundles::{self, Bundling};
 use crate::hold::{give_back, renew};
 use crate::outcome::ExecError;
 use crate::protocol::bundle::{self, DONE, Taken, Unlocking};
-use crate::protocol::shared_hold::{self, Chain, STEP_VALUES_MAX, Step};
+use crate::protocol::shared_hold::{Call, Done, Links, STEP_VALUES_MAX};
 use crate::protocol::{Batch, Script, Terms, hold};
 use crate::wait::Waits;
 
@@ -31,7 +31,7 @@ use crate::wait::Waits;
 pub(super) struct SharedHold {
     pub(super) waits: Rc<Waits>,
     /// Any place there.
-    place: Place,
+    pub(super) place: Place,
     pub(super) terms: Terms,
     pub(super) table: RefCell<Table>,
     /// How many claims it has had, and how many of these still exist.
@@ -39,21 +39,28 @@ pub(super) struct SharedHold {
     pub(super) live_claims: Cell<u32>,
     pub(super) is_answered: Cell<bool>,
     pub(super) answered: Notify,
-    /// The chains for the next call.
+    /// The links for the next call.
     pub(super) due: RefCell<Vec<Run>>,
-    /// Notified when a chain is due, a lock is no longer used, or the last claim has gone.
+    /// Notified when a link is due, a lock is no longer used, or the last claim has gone.
     pub(super) work: Notify,
 }
 
-/// A chain that is to run.
+/// The links of one claim that are to run.
 pub(super) struct Run {
-    pub(super) member: usize,
-    pub(super) chain: Chain,
-    /// The index of a lock for each of its uses.
-    pub(super) locks: Indices,
+    pub(super) links: Links,
+    /// For each link: its member, and the index of a lock for each of its uses.
+    pub(super) locks: Vec<(usize, Indices)>,
     /// These uses end when it has run.
     pub(super) releases: bool,
-    pub(super) answer: oneshot::Sender<Result<Vec<Bytes>, ExecError>>,
+    pub(super) answer: oneshot::Sender<Result<Vec<Option<Replies>>, ExecError>>,
+}
+
+/// Where a link of a call comes from. A call has them in this order, and a step for each member.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Origin {
+    member: usize,
+    run: usize,
+    link: usize,
 }
 
 impl SharedHold {
@@ -62,7 +69,7 @@ impl SharedHold {
             waits: Rc::clone(waits),
             place,
             terms,
-            table: RefCell::default(),
+            table: RefCell::new(Table::new()),
             claims: Cell::new(0),
             live_claims: Cell::new(0),
             is_answered: Cell::new(false),
@@ -101,28 +108,32 @@ impl SharedHold {
 
     async fn take_locks(&self) {
         let shards = &self.waits.shards;
-        let questions = self.table.borrow_mut().questions();
+        let members = self.table.borrow_mut().close();
+        if members.is_empty() {
+            return;
+        }
         shards.counts.add(Counter::WaySharedHold, u64::from(self.claims.get() > 1));
         failpoint::hit(Moment::Before(Deed::Hold));
         let answers = if super::may_share(shards) {
-            self.take_free_locks(&questions).await
+            self.take_free_locks(&members).await
         } else {
+            let questions = Vec::from_iter(members.iter().map(|member| self.table.borrow().question(*member)));
             join_all(questions.iter().map(|batch| self.take_all_locks(batch))).await
         };
         failpoint::hit(Moment::After(Deed::Hold));
         let may_vanish = shards.abilities().evicts || !super::may_share(shards);
         let mut table = self.table.borrow_mut();
-        for (member, answer) in answers.into_iter().enumerate() {
+        for (member, answer) in members.into_iter().zip(answers) {
             table.note_answer(member, answer, may_vanish);
         }
     }
 
-    /// The answer of each participant, or `None` if it is lost.
-    async fn take_free_locks(&self, questions: &[Batch]) -> Vec<Option<Taken>> {
-        let request = bundle::free_holds(&self.terms, &Vec::from_iter(questions));
+    /// The answer of each of the `members`, or `None` if it is lost.
+    async fn take_free_locks(&self, members: &[usize]) -> Vec<Option<Taken>> {
+        let request = bundle::free_holds(&self.terms, self.table.borrow().questions(members));
         match self.call(Script::Holds, &request).await {
-            Ok(answers) => (0..questions.len()).map(|member| Some(answers.get(member).map_or(Taken::None, Taken::read))).collect(),
-            Err(_) => questions.iter().map(|_| None).collect(),
+            Ok(answers) => (0..members.len()).map(|number| Some(answers.get(number).map_or(Taken::None, Taken::read))).collect(),
+            Err(_) => members.iter().map(|_| None).collect(),
         }
     }
 
@@ -133,7 +144,7 @@ impl SharedHold {
         Some(if matches!(hold::answer(&reply).ok()?, hold::Answer::Held) { Taken::All } else { Taken::None })
     }
 
-    /// Begins the calls for the chains that are due, and for the locks that are no longer used.
+    /// Begins the calls for the links that are due, and for the locks that are no longer used.
     fn begin_calls<'a>(&'a self, calls: &mut FuturesUnordered<LocalBoxFuture<'a, ()>>) {
         for runs in divide(self.due.take()) {
             calls.push(self.run(runs).boxed_local());
@@ -147,58 +158,71 @@ impl SharedHold {
         }
     }
 
-    /// Begins the call for the `runs` of each member.
-    fn run(&self, runs: BTreeMap<usize, Vec<Run>>) -> impl Future<Output = ()> {
-        let mut table = self.table.borrow_mut();
-        let mut releases = Vec::with_capacity(runs.len());
-        for (member, own) in &runs {
-            let uses = own.iter().filter(|run| run.releases).flat_map(|run| &run.locks);
-            releases.push(table.begin_call(*member, uses.copied().collect()));
+    /// Begins the call for `runs`.
+    fn run(&self, runs: Vec<Run>) -> impl Future<Output = ()> {
+        let mut origins = Vec::with_capacity(runs.iter().map(|run| run.locks.len()).sum());
+        for (run, Run { locks, .. }) in runs.iter().enumerate() {
+            origins.extend(locks.iter().enumerate().map(|(link, (member, _))| Origin { member: *member, run, link }));
         }
-        let mut steps = Vec::with_capacity(runs.len());
-        for (release, own) in releases.iter().zip(runs.values()) {
-            let used = own.iter().flat_map(|run| &run.locks).map(|index| &table.locks[*index].lock);
-            steps.push(Step {
-                at: &table.members[release.member].at,
-                chains: own.iter().map(|run| &run.chain).collect(),
-                written: used.filter(|lock| lock.is_exclusive()).map(|lock| &lock.key[..]).collect(),
-                released: release.locks.iter().map(|index| &table.locks[*index].lock).collect(),
-                is_last: release.is_last,
-            });
-        }
-        let request = shared_hold::request(self.terms.tid, &steps, self.terms.proto);
-        drop(steps);
-        drop(table);
+        origins.sort_unstable();
+        let (request, releases) = self.request(&runs, &origins);
         async move {
-            let mut answer = self.call(Script::Held, &request).await.map(Vec::into_iter);
-            let has_not_run = answer.as_ref().is_ok_and(|answer| answer.len() == 0);
-            for (release, own) in releases.iter().zip(runs.into_values()) {
-                let done = answer.as_mut().ok().and_then(|answer| shared_hold::read(answer, own.iter().map(|run| &run.chain)));
-                self.finish(release, own, done, has_not_run);
+            let replies = match self.call(Script::Held, &request).await {
+                Ok(answer) => self.read(answer, &runs, &origins, &releases),
+                Err(_) => None,
+            };
+            if replies.is_none() {
+                self.table.borrow_mut().end_calls(&releases, std::iter::repeat(Ending::Unknown));
+            }
+            let mut replies = replies.into_iter().flatten();
+            for run in runs {
+                // The client's session may have ended.
+                let _ = run.answer.send(replies.next().ok_or(ExecError::OutcomeUnknown));
             }
         }
     }
 
-    /// Answers the `runs` of one member with what the script has `done` there.
-    fn finish(&self, release: &Release, runs: Vec<Run>, done: Option<shared_hold::Done>, has_not_run: bool) {
-        let (ending, results) = match done {
-            Some(done) => {
-                let has_run_all = runs.iter().zip(&done.replies).all(|(run, replies)| replies.len() == run.chain.len());
-                let ending = match (has_run_all, done.has_released) {
-                    (false, _) => Ending::Kept,
-                    (true, true) => Ending::Released,
-                    (true, false) => Ending::Unknown,
-                };
-                (ending, done.replies.into_iter().map(Ok).collect())
-            }
-            None if has_not_run => (Ending::Kept, vec![Ok(Vec::new()); runs.len()]),
-            None => (Ending::Unknown, vec![Err(ExecError::OutcomeUnknown); runs.len()]),
-        };
-        self.table.borrow_mut().end_call(release, ending);
-        for (run, result) in runs.into_iter().zip(results) {
-            // The client's session may have ended.
-            let _ = run.answer.send(result);
+    /// The request for `runs`, and what each of its steps releases.
+    fn request(&self, runs: &[Run], origins: &[Origin]) -> (Pieces, Vec<Release>) {
+        let mut table = self.table.borrow_mut();
+        let step_count = steps(origins).count();
+        let size = runs.iter().map(|run| run.links.bytes()).sum();
+        let mut call = Call::begin(self.terms.tid, step_count, size, origins.len(), self.terms.proto);
+        let mut releases = Vec::with_capacity(step_count);
+        let locks = |origin: &Origin| &runs[origin.run].locks[origin.link].1[..];
+        for step in steps(origins) {
+            let ending = step.iter().filter(|origin| runs[origin.run].releases).flat_map(locks);
+            let release = table.begin_call(step[0].member, ending.copied().collect());
+            let links = step.iter().map(|origin| runs[origin.run].links.get(origin.link));
+            let used = step.iter().flat_map(|origin| table.key_locks(locks(origin)));
+            call.add_step(&table.members[release.member].at, links, used, table.key_locks(&release.locks), release.is_last);
+            releases.push(release);
         }
+        (call.finish(), releases)
+    }
+
+    /// The replies for each of the `runs`, from the script's `answer`. Ends the `releases`, unless the answer is malformed.
+    fn read(&self, answer: Vec<Bytes>, runs: &[Run], origins: &[Origin], releases: &[Release]) -> Option<Vec<Vec<Option<Replies>>>> {
+        let mut replies = Vec::from_iter(runs.iter().map(|run| vec![None; run.locks.len()]));
+        let mut endings = vec![Ending::Kept; releases.len()];
+        let has_run = !answer.is_empty();
+        let mut answer = answer.into_iter();
+        for (step, ending) in steps(origins).zip(&mut endings).filter(|_| has_run) {
+            let mut done = Done::read(&mut answer)?;
+            let mut has_run_all = true;
+            for Origin { run, link, .. } in step {
+                replies[*run][*link] = done.replies(runs[*run].links.get(*link), &mut answer);
+                has_run_all &= replies[*run][*link].is_some();
+            }
+            if !done.is_read() {
+                return None;
+            }
+            if has_run_all {
+                *ending = if done.has_released { Ending::Released } else { Ending::Unknown };
+            }
+        }
+        self.table.borrow_mut().end_calls(releases, endings.into_iter());
+        Some(replies)
     }
 
     /// Makes `releases`, which are all of one kind.
@@ -213,10 +237,9 @@ impl SharedHold {
             let request = bundle::unlocks(self.terms.tid, &Vec::from_iter(batches.iter().map(|(_, batch)| batch)), unlocking);
             self.call(Script::Unlocks, &request).await.unwrap_or_default()
         };
-        for (number, release) in releases.iter().enumerate() {
-            let is_done = answers.get(number).is_some_and(|answer| answer == DONE);
-            self.table.borrow_mut().end_call(release, if is_done { Ending::Released } else { Ending::Unknown });
-        }
+        let ending =
+            |number| if answers.get(number).is_some_and(|answer: &Bytes| answer == DONE) { Ending::Released } else { Ending::Unknown };
+        self.table.borrow_mut().end_calls(&releases, (0..).map(ending));
     }
 
     /// The elements of the answer of `script`. There are none if it has not run.
@@ -231,27 +254,33 @@ impl SharedHold {
 }
 
 impl Run {
-    /// How many fields it adds to its step at most.
+    /// How many fields it adds to its call at most.
     pub(super) fn values(&self) -> usize {
-        self.chain.values + 2 * self.locks.len()
+        self.links.values + self.locks.iter().map(|(_, uses)| 2 * uses.len()).sum::<usize>()
     }
 }
 
-/// Divides `runs` among calls, and within each by their members.
-fn divide(runs: Vec<Run>) -> Vec<BTreeMap<usize, Vec<Run>>> {
-    let mut calls: Vec<BTreeMap<usize, Vec<Run>>> = Vec::new();
+/// Divides `runs` among calls.
+fn divide(runs: Vec<Run>) -> Vec<Vec<Run>> {
+    let mut calls: Vec<Vec<Run>> = Vec::new();
     let (mut values, mut bytes) = (0, 0);
     for run in runs {
         values += run.values();
-        bytes += run.chain.bytes();
-        if calls.is_empty() || values > STEP_VALUES_MAX || bytes > CALL_BYTES_MAX {
-            (values, bytes) = (run.values(), run.chain.bytes());
-            calls.push(BTreeMap::new());
+        bytes += run.links.bytes();
+        match calls.last_mut() {
+            Some(call) if values <= STEP_VALUES_MAX && bytes <= CALL_BYTES_MAX => call.push(run),
+            _ => {
+                (values, bytes) = (run.values(), run.links.bytes());
+                calls.push(vec![run]);
+            }
         }
-        let last = calls.len() - 1;
-        calls[last].entry(run.member).or_default().push(run);
     }
     calls
+}
+
+/// The links of each step of a call.
+fn steps(origins: &[Origin]) -> impl Iterator<Item = &[Origin]> {
+    origins.chunk_by(|one, next| one.member == next.member)
 }
 
 /// A script must not keep the shard from other clients for long.

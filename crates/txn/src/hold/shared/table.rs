@@ -1,26 +1,25 @@
 //! The locks of one shared hold: who uses each, and which can be released (pure).
 
 use std::collections::hash_map::Entry;
+use std::hash::BuildHasher as _;
 
-use bytes::Bytes;
-use foldhash::HashMap;
+use foldhash::{HashMap, HashMapExt as _};
 use smallvec::SmallVec;
 use weft_routing::route::Place;
 
-use crate::protocol::bundle::Taken;
+use crate::protocol::bundle::{Members, Taken};
 use crate::protocol::{Batch, KeyLock, LockMode, Participant};
 
 /// Indices of locks. In a cluster, most participants of a hold have one.
 pub(super) type Indices = SmallVec<usize, 2>;
 
-#[derive(Default)]
 pub(super) struct Table {
     pub(super) members: Vec<Member>,
     /// The index of each member.
     places: HashMap<Place, usize>,
     pub(super) locks: Vec<Lock>,
-    /// The index of each lock, by that of its member and its key.
-    names: HashMap<(usize, Bytes), usize>,
+    /// The index of each lock, by a hash of its member and its key.
+    names: HashMap<u64, usize>,
     /// The size of all keys.
     pub(super) bytes: usize,
 }
@@ -48,6 +47,7 @@ enum Standing {
 
 pub(super) struct Lock {
     pub(super) lock: KeyLock,
+    member: usize,
     /// The claim that uses it, unless several do.
     claim: Option<u32>,
     uses: u32,
@@ -84,6 +84,11 @@ pub(super) enum Ending {
 }
 
 impl Table {
+    pub(super) fn new() -> Self {
+        let (locks, names) = (Vec::with_capacity(LOCKS_USUAL), HashMap::with_capacity(LOCKS_USUAL));
+        Self { members: Vec::new(), places: HashMap::new(), locks, names, bytes: 0 }
+    }
+
     /// The index of the member at `place`. `at` names it if it is new.
     pub(super) fn member(&mut self, place: Place, at: impl FnOnce() -> Option<Participant>) -> Option<usize> {
         match self.places.entry(place) {
@@ -97,13 +102,18 @@ impl Table {
 
     /// Notes that `claim` uses the lock `wanted`, and returns its index. `None` if another claim is in the way.
     pub(super) fn add(&mut self, member: usize, wanted: KeyLock, claim: u32) -> Option<usize> {
-        let index = *self.names.entry((member, wanted.key.clone())).or_insert(self.locks.len());
+        let name = self.names.hasher().hash_one((member, &wanted.key));
+        let index = *self.names.entry(name).or_insert(self.locks.len());
         let Some(known) = self.locks.get_mut(index) else {
             self.bytes += wanted.key.len();
             self.members[member].locks.push(index);
-            self.locks.push(Lock { lock: wanted, claim: Some(claim), uses: 1, status: Status::Asked });
+            self.locks.push(Lock { lock: wanted, member, claim: Some(claim), uses: 1, status: Status::Asked });
             return Some(index);
         };
+        // Two names may have the same hash.
+        if known.member != member || known.lock.key != wanted.key {
+            return None;
+        }
         if known.claim != Some(claim) {
             if known.lock.is_exclusive() || wanted.is_exclusive() {
                 return None;
@@ -127,13 +137,33 @@ impl Table {
         self.locks[index].status == Status::Held
     }
 
-    /// What to ask of each member. The exclusive locks come first, because the answer numbers the locks that way.
-    pub(super) fn questions(&mut self) -> Vec<Batch> {
-        self.names = HashMap::default();
+    /// Takes no further lock, and leaves out those that are no longer used. Returns the members that have any.
+    pub(super) fn close(&mut self) -> Vec<usize> {
+        self.names = HashMap::new();
         for member in &mut self.members {
+            member.locks.retain(|index| self.locks[*index].uses > 0);
+            // The answer numbers the locks in this order.
             member.locks.sort_by_key(|index| !self.locks[*index].lock.is_exclusive());
+            if member.locks.is_empty() {
+                member.standing = Standing::Gone;
+            }
         }
-        (0..self.members.len()).map(|member| self.batch(member, &self.members[member].locks).1).collect()
+        (0..self.members.len()).filter(|member| !self.members[*member].locks.is_empty()).collect()
+    }
+
+    /// What to ask of these `members`.
+    pub(super) fn questions<'a>(&'a self, members: &'a [usize]) -> impl Members<'a> {
+        members.iter().map(|member| (&self.members[*member].at, self.key_locks(&self.members[*member].locks)))
+    }
+
+    /// The same for one of them.
+    pub(super) fn question(&self, member: usize) -> Batch {
+        self.batch(member, &self.members[member].locks).1
+    }
+
+    /// The locks with these `indices`.
+    pub(super) fn key_locks<'a>(&'a self, indices: &'a [usize]) -> impl Iterator<Item = &'a KeyLock> + Clone {
+        indices.iter().map(|index| &self.locks[*index].lock)
     }
 
     /// Notes what `member` has answered, or that its answer is lost. If it `may_evict`, its locks can vanish at any time.
@@ -192,7 +222,14 @@ impl Table {
         Release { member, locks, is_last, is_unsure: false }
     }
 
-    pub(super) fn end_call(&mut self, release: &Release, ending: Ending) {
+    /// Notes what has become of each of `releases`.
+    pub(super) fn end_calls(&mut self, releases: &[Release], endings: impl Iterator<Item = Ending>) {
+        for (release, ending) in releases.iter().zip(endings) {
+            self.end_call(release, ending);
+        }
+    }
+
+    fn end_call(&mut self, release: &Release, ending: Ending) {
         for index in &release.locks {
             self.locks[*index].status = if matches!(ending, Ending::Kept) { Status::Held } else { Status::Gone };
         }
@@ -222,10 +259,13 @@ impl Table {
     /// These `locks` of `member`.
     pub(super) fn batch(&self, member: usize, locks: &[usize]) -> (Place, Batch) {
         let Member { place, at, .. } = &self.members[member];
-        (*place, Batch::new(at.clone(), locks.iter().map(|index| self.locks[*index].lock.clone()).collect(), Vec::new()))
+        (*place, Batch::new(at.clone(), self.key_locks(locks).cloned().collect(), Vec::new()))
     }
 
     fn held(&self, member: usize) -> impl Iterator<Item = usize> {
         self.members[member].locks.iter().copied().filter(|index| self.is_held(*index))
     }
 }
+
+/// A busy worker's holds have about so many locks.
+const LOCKS_USUAL: usize = 56;

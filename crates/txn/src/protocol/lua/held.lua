@@ -46,11 +46,12 @@ local function run_participant(lock_set, holds, is_last, absent, exclusive, shar
   local args, head = { ... }, reply_count + 1
   reply_count = head + 1
   replies[head], replies[head + 1] = -1, 0
-  -- The server refuses this EXISTS if the slot is elsewhere, or moves key by key.
-  if try('EXISTS', unpack(args, 1, absent)) ~= 0 then return end
   -- Whoever takes a lock away removes its owner from the lock set. So a member has all of its locks, and the only member has all locks.
   local members = is_last and try('SRANDMEMBER', lock_set, '2')
   local is_alone = members and members[1] == holder and not members[2]
+  -- The server refuses this EXISTS if the slot is elsewhere, or moves key by key. It refuses one MSET as a whole by itself.
+  local needs_check = not is_alone or args[sets + 1]
+  if needs_check and try('EXISTS', unpack(args, 1, absent)) ~= 0 then return end
   if not is_alone and try('SISMEMBER', lock_set, holder) ~= 1 then return end
   if sets > shared and try('MSET', unpack(args, shared + 1, sets)).err then return end
 

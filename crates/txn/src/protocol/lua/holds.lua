@@ -60,8 +60,9 @@ end
 -- The remaining parameters must not exist. They are the x-lock of each key, three names that concern the whole participant, and for each
 -- key its s-lock or its turnstile.
 local function hold(lock_set, holds, count, exclusive, listed, ...)
-  -- The server refuses this EXISTS if the slot is elsewhere, or moves key by key.
-  if try('EXISTS', ...) == 0 then
+  -- The server refuses each EXISTS if the slot is elsewhere, or moves key by key. Only the flush lock exists without a lock set.
+  local is_empty = is_shared and try('EXISTS', lock_set, (select(count + 2, ...))) == 0
+  if is_empty or try('EXISTS', ...) == 0 then
     take(lock_set, holds, count, exclusive, listed, ...)
     return 1
   end

@@ -1,10 +1,10 @@
-//! Runs the chains of a held group.
+//! Runs the portions of a held group.
 //!
 //! Plain commands first go in a script that all clients of the worker share, and the single scripts of a participant in one request. The
-//! links that these leave out, and all other chains, are sent chain by chain.
+//! portions that these leave out, and all others, go as chains.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use bytes::Bytes;
 use futures::future::{join, join_all};
@@ -14,135 +14,130 @@ use weft_settings::ways::Optimization;
 use weft_shards::upstream::reply_room::ReplyRoom as _;
 use weft_txn::ExecError;
 use weft_txn::chain::{self, ChainKind, Form, LINKS_MAX, held};
-use weft_txn::hold::shared::Claim;
 
-use super::layout::Chain;
+use super::locks::Claimed;
 use super::results::Results;
 use crate::execute::Executor;
+use crate::execute::script::call::ScriptCall;
 use crate::execute::script::chain::Chained;
 use crate::session::pace::REPLY_BYTES_MAX;
-use crate::session::schedule::job::Replies;
+use crate::session::schedule::job::{Job, Replies};
 use crate::session::schedule::share::Share;
 
-/// Runs chains under their locks.
+/// Runs portions under their locks. A *link* is the number of a portion at its site.
 pub(super) struct Chains<'a> {
     pub(super) executor: &'a Executor,
+    pub(super) jobs: &'a [Rc<Job>],
     pub(super) results: &'a Results<'a>,
     pub(super) share: &'a Share,
-    /// Each chain releases its locks when it has ended.
+    /// Each portion releases its locks when it has ended.
     pub(super) releases: Cell<bool>,
 }
 
-/// A chain, and the claim to its locks.
-pub(super) type Claimed<'a> = (Chain<'a>, Claim);
-
 impl Chains<'_> {
-    pub(super) async fn run(&self, chains: &[Claimed<'_>]) {
-        let commands: usize = chains.iter().flat_map(|(chain, _)| &chain.portions).map(|portion| portion.positions.len()).sum();
+    pub(super) async fn run(&self, sites: &[Claimed<'_>]) {
+        let commands: usize = sites.iter().flat_map(|site| &site.portions).map(|portion| portion.commands.len()).sum();
         self.executor.services.counts.add(Counter::LockedForOrder, commands as u64);
-        let may_share = Optimization::Chains.is_allowed() && Optimization::SharedHolds.is_allowed();
-        let mut scripts: BTreeMap<_, Vec<&Claimed<'_>>> = BTreeMap::new();
-        let mut others = Vec::with_capacity(chains.len());
-        for claimed @ (chain, claim) in chains {
-            if may_share && chain.links.len() == 1 && held::is_script(chain.links[0].link()) {
-                scripts.entry((chain.place, claim.tid())).or_default().push(claimed);
-            } else {
-                others.push(self.run_commands(claimed));
-            }
-        }
-        let mut scripts = Vec::from_iter(scripts.values().flat_map(|chains| chains.chunks(LINKS_MAX)));
-        scripts.sort_unstable_by_key(|chains| chains[0].0.portions[0].job);
-        let scripts = scripts.into_iter().map(|chains| Box::pin(self.run_scripts(chains)));
-        join(join_all(others), join_all(scripts)).await;
+        join_all(sites.iter().map(|site| self.run_site(site))).await;
     }
 
-    async fn run_commands(&self, claimed @ (chain, claim): &Claimed<'_>) {
-        let mut replies = match claim.run(chain.links.iter().map(Chained::link), self.releases.get()).await {
-            Ok(replies) => replies.into_iter(),
-            Err(error) => return self.fail(claimed, &error),
+    async fn run_site(&self, site: &Claimed<'_>) {
+        let Claimed { portions, claim } = site;
+        // The plain commands of a participant keep their order by going together.
+        let plain = portions.iter().filter(|portion| portion.component.is_none());
+        let unfit = plain.filter(|portion| !self.jobs[portion.job].conditions.is_empty() || !claim.can_run(&portion.commands));
+        let unfit_places = Vec::from_iter(unfit.map(|portion| portion.place));
+        let is_shared = |link: &usize| portions[*link].component.is_none() && !unfit_places.contains(&portions[*link].place);
+        let (shared, own): (Vec<_>, Vec<_>) = (0..portions.len()).partition(is_shared);
+        join(self.run_shared(site, shared), self.run_own(site, own)).await;
+    }
+
+    /// Runs `links` in the script that all clients share.
+    async fn run_shared(&self, site: &Claimed<'_>, links: Vec<usize>) {
+        let commands = links.iter().map(|link| (*link, &site.portions[*link].commands[..]));
+        let replies = match site.claim.run(commands, self.releases.get()).await {
+            Ok(replies) => replies,
+            Err(error) => return self.fail(site, &links, &error),
         };
-        for (number, portion) in chain.portions.iter().enumerate() {
-            if replies.len() < portion.positions.len() {
-                return Box::pin(self.run_rest(claimed, number)).await;
+        let mut left_out = Vec::new();
+        for (link, replies) in links.into_iter().zip(replies) {
+            match replies {
+                Some(replies) => self.conclude(site, link, Ok(replies)),
+                None => left_out.push(link),
             }
-            self.results.note(portion, Ok(replies.by_ref().take(portion.positions.len()).collect()));
         }
-        self.end(claimed);
+        self.run_own(site, left_out).await;
     }
 
-    /// Runs `chains` of one script each.
-    async fn run_scripts(&self, chains: &[&Claimed<'_>]) {
-        let (first, claim) = chains[0];
-        let calls = Vec::from_iter(chains.iter().filter_map(|(chain, _)| chain.links[0].call()));
-        let round_trip = self.executor.run_held(&calls, claim.tid());
-        let mut replies = match self.results.in_turn(first.portions[0].job, false, round_trip).await {
+    /// Runs `links` in requests of this client alone.
+    async fn run_own(&self, site: &Claimed<'_>, mut links: Vec<usize>) {
+        let name = |link: &usize| (site.portions[*link].place, site.portions[*link].component);
+        links.sort_by_key(name);
+        let may_share = Optimization::Chains.is_allowed() && Optimization::SharedHolds.is_allowed();
+        let mut scripts = Vec::new();
+        let mut chains = Vec::new();
+        for chain in links.chunk_by(|one, next| name(one) == name(next)) {
+            match chain {
+                [link] if may_share && self.call(site, *link).is_some_and(|call| held::is_script(&call.link)) => scripts.push(*link),
+                chain => chains.push(self.run_chain(site, chain)),
+            }
+        }
+        let by_place = scripts.chunk_by(|one, next| site.portions[*one].place == site.portions[*next].place);
+        let scripts = by_place.flat_map(|links| links.chunks(LINKS_MAX)).map(|links| self.run_scripts(site, links));
+        join(join_all(chains), join_all(scripts)).await;
+    }
+
+    /// Runs `links` that are scripts of one participant, and have no key in common.
+    async fn run_scripts(&self, site: &Claimed<'_>, links: &[usize]) {
+        let calls = Vec::from_iter(links.iter().filter_map(|link| self.call(site, *link)));
+        let round_trip = self.executor.run_held(&calls, site.claim.tid());
+        let mut replies = match self.results.in_turn(site.portions[links[0]].job, false, round_trip).await {
             Ok(replies) => replies.into_iter(),
-            Err(error) => return chains.iter().for_each(|claimed| self.fail(claimed, &error)),
+            Err(error) => return self.fail(site, links, &error),
         };
         let largest = replies.as_slice().iter().flatten().map(Bytes::len).fold(1, usize::max);
         let mut left_out = Vec::new();
-        for claimed @ (chain, _) in chains {
+        for link in links {
             match replies.next().flatten() {
-                Some(reply) => {
-                    self.results.note(&chain.portions[0], Ok([reply].into()));
-                    self.end(claimed);
-                }
-                None => left_out.push(self.run_rest(claimed, 0)),
+                Some(reply) => self.conclude(site, *link, Ok([reply].into())),
+                None => left_out.push(Box::pin(self.run_chain(site, std::slice::from_ref(link)))),
             }
         }
         // Their replies may be like the largest so far, so that limits how many run at once.
         stream::iter(left_out).for_each_concurrent((REPLY_BYTES_MAX / largest).max(1), |chain| chain).await;
     }
 
-    fn fail(&self, claimed @ (chain, claim): &Claimed<'_>, error: &ExecError) {
-        claim.note_lost_reply();
-        for portion in &chain.portions {
-            self.results.note(portion, Err(error.clone()));
-        }
-        self.end(claimed);
-    }
-
-    /// Releases the locks of the `chains` that have ended, and lets the others release theirs when they end.
-    pub(super) fn begin_releasing(&self, chains: &[Claimed<'_>]) {
-        self.releases.set(true);
-        for claimed in chains.iter().filter(|(chain, _)| chain.has_ended.get()) {
-            self.end(claimed);
+    /// Runs `links` of one participant as a chain.
+    async fn run_chain(&self, site: &Claimed<'_>, links: &[usize]) {
+        self.send_chain(site, links).await;
+        for link in links {
+            self.end(site, *link);
         }
     }
 
-    fn end(&self, (chain, claim): &Claimed<'_>) {
-        chain.has_ended.set(true);
-        if self.releases.get() {
-            claim.release_behind(0);
-        }
-    }
-
-    /// Runs a chain by itself, from its link `next` on.
-    async fn run_rest(&self, claimed: &Claimed<'_>, next: usize) {
-        self.run_chain(claimed, next).await;
-        self.end(claimed);
-    }
-
-    /// Sends `chain` from its link `next` on, until all links have a result or one cannot run under the hold.
-    async fn run_chain(&self, (chain, claim): &Claimed<'_>, mut next: usize) {
+    /// Sends `links`, until all have a result or one cannot run under the hold.
+    async fn send_chain(&self, site: &Claimed<'_>, links: &[usize]) {
+        let portions = Vec::from_iter(links.iter().map(|link| &site.portions[*link]));
+        let chain = Vec::from_iter(portions.iter().map(|one| self.jobs[one.job].link_of(one.commands.iter().copied().cloned())));
+        let mut next = 0;
         let mut form = Form::Digest;
         let mut has_large_reads = false;
-        while next < chain.links.len() {
-            let rest = &chain.links[next..];
+        while next < chain.len() {
+            let rest = &chain[next..];
             let count = if form == Form::Bare || has_large_reads { 1 } else { chain::reach(rest.iter().map(Chained::link)) };
             let may_drop = !has_large_reads && !self.share.is_for_reads() && !rest[..count].iter().any(|link| link.link().writes());
-            let sent = Box::pin(self.executor.advance(&rest[..count], ChainKind::Held(claim.tid()), form));
+            let sent = Box::pin(self.executor.advance(&rest[..count], ChainKind::Held(site.claim.tid()), form));
             let round_trip = async { if may_drop { self.share.try_reads(count, sent).await } else { Some(sent.await) } };
             // The keys stay locked, so reads whose replies were dropped can go again, one at a time.
-            let Some(result) = self.results.in_turn(chain.portions[next].job, has_large_reads, round_trip).await else {
+            let Some(result) = self.results.in_turn(portions[next].job, has_large_reads, round_trip).await else {
                 has_large_reads = true;
                 continue;
             };
             match result {
                 Ok(ran) => {
                     for (result, messages) in ran.results.into_iter().zip(ran.messages) {
-                        self.results.note_messages(&chain.portions[next], messages);
-                        self.results.note(&chain.portions[next], result.map(Replies::from).map_err(ExecError::Unmet));
+                        self.results.note_messages(portions[next].job, messages);
+                        self.results.note_portion(portions[next], result.map(Replies::from).map_err(ExecError::Unmet));
                         next += 1;
                     }
                     // The script used a key that the analysis had not predicted.
@@ -154,12 +149,42 @@ impl Chains<'_> {
                 // The server may refuse one link only, or only the MULTI around them.
                 Err(ExecError::Refused(_)) if form != Form::Bare => form = Form::Bare,
                 Err(error) => {
-                    claim.note_lost_reply();
-                    for portion in &chain.portions[next..next + count] {
-                        self.results.note(portion, Err(error.clone()));
-                    }
+                    self.fail(site, &links[next..next + count], &error);
                     next += count;
                 }
+            }
+        }
+    }
+
+    fn call(&self, site: &Claimed<'_>, link: usize) -> Option<&ScriptCall> {
+        self.jobs[site.portions[link].job].call.as_deref()
+    }
+
+    fn fail(&self, site: &Claimed<'_>, links: &[usize], error: &ExecError) {
+        for link in links {
+            site.claim.note_lost_reply(*link);
+            self.conclude(site, *link, Err(error.clone()));
+        }
+    }
+
+    fn conclude(&self, site: &Claimed<'_>, link: usize, result: Result<Replies, ExecError>) {
+        self.results.note_portion(&site.portions[link], result);
+        self.end(site, link);
+    }
+
+    fn end(&self, site: &Claimed<'_>, link: usize) {
+        site.portions[link].has_ended.set(true);
+        if self.releases.get() {
+            site.claim.release(link);
+        }
+    }
+
+    /// Releases the locks of the portions that have ended, and lets the others release theirs when they end.
+    pub(super) fn begin_releasing(&self, sites: &[Claimed<'_>]) {
+        self.releases.set(true);
+        for Claimed { portions, claim } in sites {
+            for link in (0..portions.len()).filter(|link| portions[*link].has_ended.get()) {
+                claim.release(link);
             }
         }
     }

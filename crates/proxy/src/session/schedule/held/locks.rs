@@ -10,12 +10,10 @@ use tokio::time::{sleep_until, timeout};
 use weft_routing::order::retry::Retry;
 use weft_settings::threshold::Threshold;
 use weft_txn::hold::Hold;
-use weft_txn::hold::shared::Claim;
+use weft_txn::hold::shared::{Claim, Unclaimed};
 
-use super::layout::{self, Chain, Layout};
-use super::results::Portion;
+use super::layout::{self, Layout, Portion};
 use crate::execute::Executor;
-use crate::execute::script::chain::Chained;
 use crate::session::schedule::contention::Contention;
 use crate::session::schedule::job::Job;
 
@@ -23,71 +21,101 @@ use crate::session::schedule::job::Job;
 pub(super) struct Locks<'a> {
     /// How many jobs these are.
     pub(super) count: usize,
-    pub(super) chains: Vec<(Chain<'a>, Claim)>,
+    pub(super) sites: Vec<Claimed<'a>>,
     /// The jobs of the transaction, and its hold.
-    pub(super) transaction: Option<(Vec<Portion>, Hold)>,
+    pub(super) transaction: Option<(Vec<usize>, Hold)>,
     /// How long the group may keep its locks for something that it can do without.
     pub(super) patience: Duration,
+}
+
+/// The portions for one database of one shard, which are the links of the claim.
+pub(super) struct Claimed<'a> {
+    pub(super) portions: Vec<Portion<'a>>,
+    pub(super) claim: Claim,
 }
 
 impl<'a> Locks<'a> {
     /// Locks as many of the first `jobs` as it can.
     pub(super) async fn take(executor: &Executor, jobs: &'a [Rc<Job>], contention: &Contention) -> Self {
         let begun = Instant::now();
-        let services = &executor.services;
-        let Layout { mut staged, chains } = Layout::of(jobs);
+        let Layout { mut staged, portions } = Layout::of(jobs);
+        let mut sites = Vec::new();
         let mut count = jobs.len();
-        let mut claimed = Vec::with_capacity(chains.len());
-        for chain in chains {
-            match services.engine.shared_holds.claim(chain.place, chain.links.iter().map(Chained::link), executor.proto) {
-                Some(claim) => claimed.push((chain, claim)),
-                None => count = count.min(chain.portions[0].job),
-            }
+        let mut refused = Vec::new();
+        if let Err((number, reason)) = claim(executor, jobs, portions, &mut sites) {
+            count = number;
+            refused.extend((reason == Unclaimed::Taken).then_some(number));
+            staged.retain(|number| *number < count);
         }
-        let hold = ask(executor, jobs, &staged, &claimed).await;
+        let hold = ask(executor, jobs, &staged, &sites).await;
 
         if hold.is_none() {
-            count = staged.first().map_or(count, |first| count.min(first.job));
+            count = staged.first().map_or(count, |first| count.min(*first));
         }
-        let now = Instant::now();
-        for (chain, claim) in &claimed {
-            count = chain.portions.get(claim.locked()).map_or(count, |unlocked| count.min(unlocked.job));
-            for link in claim.refused() {
-                contention.note_refused(&jobs[chain.portions[link].job].profile.keys, now);
+        for Claimed { portions, claim } in &sites {
+            for link in claim.unlocked() {
+                count = count.min(portions[link].job);
+                refused.extend(claim.is_answered().then_some(portions[link].job));
             }
         }
-        // That job asks for no lock next time, so the connection gets on however busy its key is.
-        if let Some(refused) = jobs.get(count).filter(|job| contention.is_any_busy(&job.profile.keys, now)) {
-            refused.retry(Retry::Together(jobs.len()));
+        let now = Instant::now();
+        for number in refused {
+            contention.note_refused(&jobs[number].profile.keys, now - begun, now);
         }
-        claimed.retain_mut(|(chain, claim)| {
-            chain.truncate(count);
-            claim.release_behind(chain.links.len());
-            !chain.links.is_empty()
+        // That job asks for no lock next time, so the connection gets on however busy its key is.
+        if let Some(first) = jobs.get(count).filter(|job| contention.is_any_busy(&job.profile.keys, now)) {
+            first.retry(Retry::Together(jobs.len()));
+        }
+        sites.retain_mut(|Claimed { portions, claim }| {
+            while portions.pop_if(|last| last.job >= count).is_some() {
+                claim.release(portions.len());
+            }
+            !portions.is_empty()
         });
-        staged.retain(|portion| portion.job < count);
+        staged.retain(|number| *number < count);
         let transaction = hold.filter(|_| !staged.is_empty()).map(|hold| (staged, hold));
-        Self { count, chains: claimed, transaction, patience: patience(now - begun) }
+        Self { count, sites, transaction, patience: patience(now - begun) }
     }
 }
 
-/// Waits for the answers to the `claimed` chains, and returns the hold for the `staged` jobs. The first answer shows what a round trip takes,
-/// and limits the wait for the others.
-async fn ask(executor: &Executor, jobs: &[Rc<Job>], staged: &[Portion], claimed: &[(Chain<'_>, Claim)]) -> Option<Hold> {
+/// Adds the `portions` to the claims of their `sites`. The error names the first job that cannot even ask for its locks.
+fn claim<'a>(
+    executor: &Executor,
+    jobs: &[Rc<Job>],
+    portions: Vec<Portion<'a>>,
+    sites: &mut Vec<Claimed<'a>>,
+) -> Result<(), (usize, Unclaimed)> {
+    let services = &executor.services;
+    let map = services.upstreams.map();
+    let portion_count = portions.len();
+    for portion in portions {
+        let place = portion.place.followed(&map);
+        let index = sites.iter().position(|site| site.claim.site() == place.site()).unwrap_or(sites.len());
+        if index == sites.len() {
+            let claim = services.engine.shared_holds.claim(place, executor.proto).ok_or((portion.job, Unclaimed::NoRoom))?;
+            sites.push(Claimed { portions: Vec::with_capacity(portion_count.div_ceil(index + 2)), claim });
+        }
+        let site = &mut sites[index];
+        site.claim.add(&map, place, &portion.commands, &jobs[portion.job].conditions).map_err(|reason| (portion.job, reason))?;
+        site.portions.push(portion);
+    }
+    Ok(())
+}
+
+/// Waits for the answers to the claims at `sites`, and returns the hold for the `staged` jobs. The first answer shows what a round trip
+/// takes, and limits the wait for the others.
+async fn ask(executor: &Executor, jobs: &[Rc<Job>], staged: &[usize], sites: &[Claimed<'_>]) -> Option<Hold> {
     let begun = Instant::now();
     let services = &executor.services;
-    let mut holds = Vec::from_iter(claimed.iter().map(|(_, claim)| claim));
-    holds.sort_unstable_by_key(|claim| claim.tid());
-    holds.dedup_by_key(|claim| claim.tid());
     let first_answer = Notify::new();
-    let answers = join_all(holds.iter().map(async |claim| {
-        claim.answered().await;
+    let answers = join_all(sites.iter().filter(|site| !site.portions.is_empty()).map(async |site| {
+        site.claim.answered().await;
         first_answer.notify_one();
     }));
     let mut hold = None;
     let holding = async {
-        if !staged.is_empty() && services.engine.shards.may_lock(staged.iter().flat_map(|portion| jobs[portion.job].places())) {
-            hold = Box::pin(Hold::briefly(&services.engine.waits, &layout::parts(jobs, staged.iter()))).await;
+        if !staged.is_empty() && services.engine.shards.may_lock(staged.iter().flat_map(|number| jobs[*number].places())) {
+            hold = Box::pin(Hold::briefly(&services.engine.waits, &layout::parts(jobs, staged))).await;
             first_answer.notify_one();
         }
     };

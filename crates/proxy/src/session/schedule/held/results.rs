@@ -8,11 +8,11 @@ use std::mem::take;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use smallvec::SmallVec;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use weft_copies::notes::Message;
 use weft_txn::{ExecError, combine_writes};
 
+use super::layout::Portion;
 use crate::execute::{Executor, notes};
 use crate::session::pace::REPLY_BYTES_MAX;
 use crate::session::schedule::job::{Job, Replies};
@@ -26,7 +26,8 @@ pub(super) struct Results<'a> {
     /// The size of the replies that wait for earlier jobs.
     early_bytes: Cell<usize>,
     /// The next job of each chain that has not ended.
-    fronts: watch::Sender<Vec<usize>>,
+    fronts: RefCell<Vec<usize>>,
+    front_left: Notify,
     is_closed: Cell<bool>,
     /// The locks are gone, so a message could now arrive after a later write was seen.
     is_late_for_messages: Cell<bool>,
@@ -59,13 +60,6 @@ impl Gathered {
     }
 }
 
-/// The commands of a job that get their result together.
-pub(super) struct Portion {
-    pub(super) job: usize,
-    /// Their positions among the job's commands.
-    pub(super) positions: SmallVec<usize, 2>,
-}
-
 impl<'a> Results<'a> {
     pub(super) fn new(jobs: &'a [Rc<Job>]) -> Self {
         let mut gathered = Vec::with_capacity(jobs.len());
@@ -77,7 +71,8 @@ impl<'a> Results<'a> {
             jobs,
             gathered: RefCell::new(gathered),
             early_bytes: Cell::new(0),
-            fronts: watch::Sender::default(),
+            fronts: RefCell::default(),
+            front_left: Notify::new(),
             is_closed: Cell::new(false),
             is_late_for_messages: Cell::new(false),
             changed: Notify::new(),
@@ -88,26 +83,27 @@ impl<'a> Results<'a> {
     /// Runs the `flight` of a chain whose next job is `front`. If its reply `is_large`, or many bytes wait, only the chain with the earliest
     /// job goes on. Otherwise quick shards could take all memory, and leave none for the reply that the client needs first.
     pub(super) async fn in_turn<F: Future>(&self, front: usize, is_large: bool, flight: F) -> F::Output {
-        self.fronts.send_modify(|fronts| fronts.push(front));
-        let has_turn =
-            |fronts: &Vec<usize>| !is_large && self.early_bytes.get() <= REPLY_BYTES_MAX || fronts.iter().all(|other| front <= *other);
-        if !has_turn(&self.fronts.borrow()) {
-            drop(self.fronts.subscribe().wait_for(has_turn).await);
+        self.fronts.borrow_mut().push(front);
+        while (is_large || self.early_bytes.get() > REPLY_BYTES_MAX) && self.fronts.borrow().iter().any(|other| *other < front) {
+            self.front_left.notified().await;
         }
         let output = flight.await;
-        self.fronts.send_modify(|fronts| {
-            if let Some(index) = fronts.iter().position(|other| *other == front) {
-                fronts.swap_remove(index);
-            }
-        });
+        self.fronts.borrow_mut().extract_if(.., |other| *other == front).next();
+        self.front_left.notify_waiters();
         output
     }
 
-    pub(super) fn note(&self, portion: &Portion, result: Result<Replies, ExecError>) {
-        let writes = self.jobs[portion.job].profile.writes;
-        let gathered = &mut self.gathered.borrow_mut()[portion.job];
-        gathered.is_split_write = writes && portion.positions.len() < gathered.count;
-        gathered.missing -= portion.positions.len();
+    pub(super) fn note_portion(&self, portion: &Portion<'_>, result: Result<Replies, ExecError>) {
+        self.note(portion.job, portion.positions.as_deref(), result);
+    }
+
+    /// Notes the `result` of the commands of `job` at these `positions`, or of all.
+    pub(super) fn note(&self, job: usize, positions: Option<&[usize]>, result: Result<Replies, ExecError>) {
+        let writes = self.jobs[job].profile.writes;
+        let gathered = &mut self.gathered.borrow_mut()[job];
+        let count = positions.map_or(gathered.count, <[usize]>::len);
+        gathered.is_split_write = writes && count < gathered.count;
+        gathered.missing -= count;
         gathered.may_have_written |= writes && result.as_ref().err().is_none_or(ExecError::may_be_applied);
         match result {
             Ok(replies) if replies.len() == gathered.count => {
@@ -116,7 +112,7 @@ impl<'a> Results<'a> {
             }
             Ok(replies) => {
                 gathered.replies.resize(gathered.count, Bytes::new());
-                for (position, reply) in portion.positions.iter().zip(replies) {
+                for (position, reply) in positions.into_iter().flatten().zip(replies) {
                     self.early_bytes.update(|bytes| bytes + reply.len());
                     gathered.replies[*position] = reply;
                 }
@@ -129,8 +125,8 @@ impl<'a> Results<'a> {
     }
 
     /// Notes what a script has published.
-    pub(super) fn note_messages(&self, portion: &Portion, messages: Vec<Message>) {
-        self.gathered.borrow_mut()[portion.job].messages.extend(messages);
+    pub(super) fn note_messages(&self, job: usize, messages: Vec<Message>) {
+        self.gathered.borrow_mut()[job].messages.extend(messages);
     }
 
     /// Notes that nothing more will run.
