@@ -281,6 +281,21 @@ fn a_pause_of_writes_holds_up_no_read_before_a_write() {
 }
 
 #[test]
+fn reads_that_cannot_lock_their_keys_during_a_pause_of_writes_go_without() {
+    let shards = Shards::start(Mode::Static, Flavor::main(), 3);
+    let weft = setup(&shards, "all").set("upstream.reply_timeout_ms", 60_000).start();
+    let mut client = weft.client();
+    let keys = keys(&shards, "k", 4);
+    pipeline(&mut client, keys.iter().map(|key| format!("INCR {key}")));
+    let mut operators = Vec::from_iter(shards.servers().iter().map(|server| server.client()));
+    operators.iter_mut().for_each(|operator| operator.must_ok("CLIENT PAUSE 60000 WRITE"));
+    send(&mut client, keys[..3].iter().map(|key| format!("GET {key}")).chain([format!("INCR {}", keys[3])]));
+    assert_eq!(receive(&mut client, 3), ["1"; 3].map(Reply::from));
+    operators.iter_mut().for_each(|operator| operator.must_ok("CLIENT UNPAUSE"));
+    assert_eq!(client.receive(), Reply::Integer(2));
+}
+
+#[test]
 fn a_lost_hold_fails_only_requests_that_a_write_has_overtaken() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 3);
     let proxy = FaultProxy::start(shards.servers()[2].address());

@@ -9,8 +9,8 @@
 //!
 //! A message has no key to lock. So a group keeps its locks until its messages are sent, and no client sees a later write before them.
 //!
-//! Running together must never delay the first request. So a write does not join a first read, and a commit does not join a plain write:
-//! the first request would then wait for a paused shard or for votes that it does not need (see `Profile::demand`).
+//! The first request must not wait for what it does not need (see `Profile::demand`). So a write does not join the unit of a read, which a
+//! paused shard still answers, and a commit joins neither the unit nor the group of a plain request.
 
 use foldhash::{HashMap, HashMapExt as _};
 use weft_settings::config::PipelineOrder;
@@ -83,8 +83,7 @@ impl RoundPolicy {
             return Round::Free(units);
         }
         let group = self.group(requests, may_lock);
-        let delays_first = !requests[0].profile.writes && group.iter().any(|request| request.profile.writes);
-        if !delays_first && self.has_many_rounds(&group) { Round::Held(numbers(&group)) } else { Round::Free(units) }
+        if self.has_many_rounds(&group) { Round::Held(numbers(&group)) } else { Round::Free(units) }
     }
 
     /// The next unit of the `waiting` requests, if all of it can follow the last round by a baton.
@@ -346,6 +345,7 @@ mod tests {
             (PipelineOrder::All, "M0- S0a S1b S2c S0d", free(&[&[0]])),
             (PipelineOrder::All, "T0a S1b T1c", Round::Held(vec![0, 1, 2])),
             (PipelineOrder::All, "W0a R1b W2c R0d", Round::Held(vec![0, 1, 2, 3])),
+            (PipelineOrder::All, "R0a R1b W2c", Round::Held(vec![0, 1, 2])),
             (PipelineOrder::None, "T0a T1b T0c", free(&[&[0, 2], &[1]])),
             (PipelineOrder::None, "S0a S1b S0c R0a M0- T0b", free(&[&[0, 3], &[1], &[2], &[4]])),
         ] {
