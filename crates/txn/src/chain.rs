@@ -34,7 +34,7 @@ use weft_routing::primary_term::PrimaryTerm;
 use weft_routing::route::{Place, Routed};
 use weft_settings::ways::Optimization;
 use weft_shards::topology::OutputLimit;
-use weft_shards::upstream::{Node, call, call_dedicated, call_written, needs_own_conn, overflow};
+use weft_shards::upstream::{Node, UpstreamError, call, call_dedicated, call_written, needs_own_conn, overflow};
 
 use self::flight::Flight;
 pub use self::guarded::Guarded;
@@ -210,7 +210,8 @@ pub fn reach<'a>(links: impl Iterator<Item = &'a Link>) -> usize {
 
 /// Sends `links` until the first has run. Returns the replies of those that have, or none if the server lacks the first one's script.
 ///
-/// A chain that [follows](ChainKind::follows) another fails with [`ExecError::LockWait`] instead of waiting.
+/// A chain that [follows](ChainKind::follows) another fails with [`ExecError::LockWait`] instead of waiting. Several held reads fail with
+/// [`ExecError::Unreachable`] at once if their server may have closed the connection for its output limit.
 pub async fn advance(waits: &Waits, links: &[&Link], terms: ChainTerms) -> Result<Vec<LinkResult>, ExecError> {
     assert!(terms.kind == ChainKind::Transaction || reach(links.iter().copied()) == links.len(), "the links fit in one chain");
     assert!(terms.kind.handover().is_none() || links.iter().all(|link| link.is_script() && link.writes), "each link passes the baton");
@@ -308,6 +309,10 @@ async fn send(target: &Target, flight: &Flight<'_>, terms: ChainTerms, writes: b
     let executed = match replies {
         Ok(replies) if is_bare => Attempt::Done(replies),
         Ok(replies) => native_replies(&replies, flight.requests.all().len()),
+        Err(UpstreamError::MaybeApplied) if !writes && flight.is_divisible() && overflow::limit() != OutputLimit::None => {
+            // The same links would pass the server's output limit again, so the caller has to send fewer.
+            return Attempt::Failed(ExecError::Unreachable);
+        }
         Err(error) => return lost(error, writes),
     };
     match executed {

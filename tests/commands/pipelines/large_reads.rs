@@ -171,3 +171,49 @@ fn reads_between_scripts_share_their_round_trip_at_a_new_server() {
         shards.servers()[0].calls("exec") - before < 8
     });
 }
+
+#[test]
+fn large_reads_between_writes_reach_the_nodes_of_a_cluster_a_few_at_a_time() {
+    let shards = Shards::start(Mode::Cluster, Flavor::main(), 3);
+    let weft = setup(&shards, "all").set("upstream.reply_timeout_ms", 60_000).start();
+    let mut client = weft.client();
+    let value = shards.key_on(0, "value");
+    let copies = Vec::from_iter((0..4).map(|number| shards.key_on(0, &format!("{value}{number}"))));
+    let counters = keys(&shards, "count", READS);
+    let requests = Vec::from_iter(counters.iter().zip(copies.iter().cycle()).map(|(counter, key)| format!("INCR {counter}; GET {key}")));
+    warm_up(&mut client, &requests);
+    for key in &copies {
+        client.must_ok(&["SET", key, &"x".repeat(SIZE)]);
+    }
+    send(&mut client, requests);
+    for _ in 0..READS {
+        assert_eq!(client.receive(), Reply::Integer(8));
+        must_receive_large(&mut client);
+    }
+    let memory = shards.servers()[0].client().call("INFO memory").text().unwrap();
+    let peak: usize = memory.lines().find_map(|line| line.strip_prefix("used_memory_peak:")?.parse().ok()).unwrap();
+    assert!(peak < READS * SIZE / 2, "{peak}");
+}
+
+#[test]
+fn reads_are_answered_although_their_replies_together_pass_an_output_limit() {
+    for mode in Mode::ALL {
+        let shards = Shards::start_with(mode, Flavor::main(), 3, &["--client-output-buffer-limit", "normal 12mb 0 0"]);
+        let weft = setup(&shards, "all").set("upstream.reply_timeout_ms", 60_000).start();
+        let values = keys(&shards, "value", 3);
+        for key in &values {
+            weft.client().must_ok(&["SET", key, &"x".repeat(SIZE)]);
+        }
+        for write_count in [0, 6] {
+            let mut client = weft.client();
+            let writes = keys(&shards, "count", write_count).into_iter().map(|key| format!("INCR {key}"));
+            send(&mut client, writes.chain(values.iter().cycle().take(30).map(|key| format!("GET {key}"))));
+            for _ in 0..write_count {
+                assert_eq!(client.receive(), Reply::Integer(1));
+            }
+            for _ in 0..30 {
+                must_receive_large(&mut client);
+            }
+        }
+    }
+}

@@ -66,6 +66,11 @@ impl<'a> Flight<'a> {
         self.whole.as_ref().unwrap_or(&self.steps[0].step.batch)
     }
 
+    /// Whether it has several links under a hold, which could go one by one.
+    pub(super) fn is_divisible(&self) -> bool {
+        self.terms.kind.holder().is_some() && self.steps.iter().map(|sent| sent.step.links.len()).sum::<usize>() > 1
+    }
+
     /// The replies of each link that has run, from the `replies` to all requests. Or why none has.
     pub(super) fn read(&self, replies: &[Bytes]) -> Result<Vec<LinkResult>, Stop> {
         for (script, reply) in self.probes.iter().zip(replies) {

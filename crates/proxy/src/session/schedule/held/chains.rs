@@ -6,7 +6,6 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use bytes::Bytes;
 use futures::future::{join, join_all};
 use futures::{StreamExt as _, stream};
 use weft_metrics::Counter;
@@ -20,7 +19,6 @@ use super::results::Results;
 use crate::execute::Executor;
 use crate::execute::script::call::ScriptCall;
 use crate::execute::script::chain::Chained;
-use crate::session::pace::REPLY_BYTES_MAX;
 use crate::session::schedule::job::{Job, Replies};
 use crate::session::schedule::share::Share;
 
@@ -66,7 +64,13 @@ impl Chains<'_> {
                 None => left_out.push(link),
             }
         }
-        self.run_own(site, left_out).await;
+        // The script may have stopped for the size of their replies. So the first goes alone, and the replies decide how many follow.
+        let mut rest = &left_out[..];
+        let mut count = 1;
+        while let Some(next) = rest.split_off(..count.min(rest.len())).filter(|next| !next.is_empty()) {
+            self.run_own(site, next.to_vec()).await;
+            count = self.results.fitting_count().min(GROWTH * count);
+        }
     }
 
     /// Runs `links` in requests of this client alone.
@@ -95,7 +99,6 @@ impl Chains<'_> {
             Ok(replies) => replies.into_iter(),
             Err(error) => return self.fail(site, links, &error),
         };
-        let largest = replies.as_slice().iter().flatten().map(Bytes::len).fold(1, usize::max);
         let mut left_out = Vec::new();
         for link in links {
             match replies.next().flatten() {
@@ -103,8 +106,7 @@ impl Chains<'_> {
                 None => left_out.push(Box::pin(self.run_chain(site, std::slice::from_ref(link)))),
             }
         }
-        // Their replies may be like the largest so far, so that limits how many run at once.
-        stream::iter(left_out).for_each_concurrent((REPLY_BYTES_MAX / largest).max(1), |chain| chain).await;
+        stream::iter(left_out).for_each_concurrent(self.results.fitting_count(), |chain| chain).await;
     }
 
     /// Runs `links` of one participant as a chain.
@@ -125,7 +127,8 @@ impl Chains<'_> {
         while next < chain.len() {
             let rest = &chain[next..];
             let count = if form == Form::Bare || has_large_reads { 1 } else { chain::reach(rest.iter().map(Chained::link)) };
-            let may_drop = !has_large_reads && !self.share.is_for_reads() && !rest[..count].iter().any(|link| link.link().writes());
+            let only_reads = !rest[..count].iter().any(|link| link.link().writes());
+            let may_drop = only_reads && !has_large_reads && !self.share.is_for_reads();
             let sent = Box::pin(self.executor.advance(&rest[..count], ChainKind::Held(site.claim.tid()), form));
             let round_trip = async { if may_drop { self.share.try_reads(count, sent).await } else { Some(sent.await) } };
             // The keys stay locked, so reads whose replies were dropped can go again, one at a time.
@@ -148,6 +151,11 @@ impl Chains<'_> {
                 Err(ExecError::LockWait) => return,
                 // The server may refuse one link only, or only the MULTI around them.
                 Err(ExecError::Refused(_)) if form != Form::Bare => form = Form::Bare,
+                // The replies together may have passed the server's output limit.
+                Err(ExecError::Unreachable) if only_reads && count > 1 => has_large_reads = true,
+                Err(error @ ExecError::Unreachable) if !self.executor.services.engine.shards.is_well(site.claim.site().0) => {
+                    return self.fail(site, &links[next..], &error);
+                }
                 Err(error) => {
                     self.fail(site, &links[next..next + count], &error);
                     next += count;
@@ -189,3 +197,6 @@ impl Chains<'_> {
         }
     }
 }
+
+/// While their replies are small, each portion that was left out lets so many follow.
+const GROWTH: usize = 8;

@@ -25,6 +25,8 @@ pub(super) struct Results<'a> {
     gathered: RefCell<Vec<Gathered>>,
     /// The size of the replies that wait for earlier jobs.
     early_bytes: Cell<usize>,
+    /// The size of the largest reply so far.
+    largest: Cell<usize>,
     /// The next job of each chain that has not ended.
     fronts: RefCell<Vec<usize>>,
     front_left: Notify,
@@ -71,6 +73,7 @@ impl<'a> Results<'a> {
             jobs,
             gathered: RefCell::new(gathered),
             early_bytes: Cell::new(0),
+            largest: Cell::new(1),
             fronts: RefCell::default(),
             front_left: Notify::new(),
             is_closed: Cell::new(false),
@@ -93,6 +96,11 @@ impl<'a> Results<'a> {
         output
     }
 
+    /// How many further requests may run at once, if their replies are like the largest so far.
+    pub(super) fn fitting_count(&self) -> usize {
+        (REPLY_BYTES_MAX / self.largest.get()).max(1)
+    }
+
     pub(super) fn note_portion(&self, portion: &Portion<'_>, result: Result<Replies, ExecError>) {
         self.note(portion.job, portion.positions.as_deref(), result);
     }
@@ -105,15 +113,14 @@ impl<'a> Results<'a> {
         gathered.is_split_write = writes && count < gathered.count;
         gathered.missing -= count;
         gathered.may_have_written |= writes && result.as_ref().err().is_none_or(ExecError::may_be_applied);
+        let size = result.iter().flatten().map(Bytes::len).sum::<usize>();
+        self.early_bytes.update(|bytes| bytes + size);
+        self.largest.update(|largest| largest.max(size));
         match result {
-            Ok(replies) if replies.len() == gathered.count => {
-                self.early_bytes.update(|bytes| bytes + replies.iter().map(Bytes::len).sum::<usize>());
-                gathered.replies = replies;
-            }
+            Ok(replies) if replies.len() == gathered.count => gathered.replies = replies,
             Ok(replies) => {
                 gathered.replies.resize(gathered.count, Bytes::new());
                 for (position, reply) in positions.into_iter().flatten().zip(replies) {
-                    self.early_bytes.update(|bytes| bytes + reply.len());
                     gathered.replies[*position] = reply;
                 }
             }
