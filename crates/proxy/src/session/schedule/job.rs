@@ -38,7 +38,7 @@ pub(super) struct Job {
     /// Set for a script of one participant.
     pub(super) call: Option<Box<ScriptCall>>,
     pub(super) profile: Profile,
-    /// The key under which the [pace] records it, unless its reply is certainly small.
+    /// The key under which the [pace](crate::session::pace) records it, unless its reply is certainly small.
     pub(super) pace_key: Option<Kind>,
     /// Set after a try that has failed.
     retry: Cell<Option<Retry>>,
