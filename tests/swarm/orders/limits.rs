@@ -156,7 +156,7 @@ impl Circumstances<'_> {
     }
 
     /// Whether `keys` may be at several participants.
-    pub(super) fn may_span(&self, keys: Keys, program: &Program) -> bool {
+    fn may_span(&self, keys: Keys, program: &Program) -> bool {
         BTreeSet::from_iter(each(keys).map(|key| self.participant_of(&program.keys[key]))).len() > 1
     }
 

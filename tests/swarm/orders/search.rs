@@ -193,12 +193,11 @@ impl Search<'_> {
 
     /// The sets of keys that a step may find expired at its shards, although they still live at its place in the order.
     ///
-    /// A time to live runs on its shard's clock, and the shards of a transaction run their parts at different moments. So do
-    /// those of a pipeline whose keys are locked.
+    /// A time to live runs on its shard's clock, and the shards of a transaction run their parts at different moments.
     fn expiries_during(&self, state: &State, index: usize) -> Vec<Keys> {
         let step = &self.case.steps[index];
-        let may_run_late = step.keys.count_ones() > 1 || step.is_transaction || step.may_be_locked;
-        let mut keys = if may_run_late { step.keys & self.may_be_gone(state, step.applied) } else { 0 };
+        let mut keys =
+            if step.keys.count_ones() > 1 || step.is_transaction { step.keys & self.may_be_gone(state, step.applied) } else { 0 };
         if !self.case.known.may_miss_expiry() {
             keys &= !self.watched(state).filter(|(exec, _)| *exec == index).fold(0, |keys, (_, more)| keys | more);
         }

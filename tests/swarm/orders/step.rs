@@ -45,8 +45,6 @@ pub(super) struct Step {
     pub(super) applied: Duration,
     /// The steps of the same pipeline that come before it.
     pub(super) after: Vec<usize>,
-    /// A later step of its pipeline at another participant may run while this one only has its locks.
-    pub(super) may_be_locked: bool,
     /// If it is optional: the earlier optional writes of its pipeline with a common key. It seldom happens without them.
     pub(super) likely_after: Vec<usize>,
     pub(super) keys: Keys,
@@ -126,10 +124,9 @@ impl<'a> Case<'a> {
             }
             let order = self.known.world.order();
             for (place, traits) in &earlier {
-                let other = &mut before[*place];
+                let other = &before[*place];
                 if !other.is_optional && traits.precedes(&own, order, self.known) {
                     step.after.push(*place);
-                    other.may_be_locked |= self.known.may_span(other.keys | step.keys, self.program);
                 } else if other.is_optional && step.is_optional && !other.is_inert && other.keys & step.keys != 0 {
                     step.likely_after.push(*place);
                 }

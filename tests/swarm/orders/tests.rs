@@ -41,16 +41,6 @@ fn a_key_expires_neither_early_nor_late_nor_twice() {
 }
 
 #[test]
-fn only_a_request_with_a_later_one_at_another_shard_may_find_its_key_expired_late() {
-    let is_explained_before = |key: usize| {
-        let pipeline = [one((30, 200), "EXISTS _0", 0.into()), one((30, 200), &format!("SET _{key} 1"), Reply::ok())];
-        let observer = one((40, 50), &format!("EXISTS _{key}"), 1.into());
-        is_explained(&[&[expiring((0, 20), 100)][..], &pipeline, &[observer]].concat())
-    };
-    assert!(is_explained_before(1) && !is_explained_before(3));
-}
-
-#[test]
 fn a_lost_time_to_live_is_found() {
     let after = |ttl: i64| {
         [one((0, 1), "SETEX _0 2000 a", Reply::ok()), one((2, 3), "RENAME _0 _1", Reply::ok()), one((4, 5), "TTL _1", ttl.into())]
