@@ -14,8 +14,8 @@
 //!
 //! A subscriber can send AUTH only in RESP3. So with a password the connection asks for that, and goes on in RESP2 if the server refuses.
 
+mod notice;
 mod topic;
-mod undo;
 
 use std::cell::RefCell;
 use std::collections::{HashMap, VecDeque};
@@ -29,8 +29,8 @@ use weft_redis::resp::{Request, ServerError, elements};
 use weft_redis::slot::Slot;
 use weft_settings::config::Credentials;
 
+use self::notice::{Held, Notice};
 pub use self::topic::{Topic, TopicKind};
-use self::undo::{Held, Notice};
 use super::listener_conn::{self, ListenerConn, Listens};
 use crate::upstream::conn::link::Link;
 
@@ -80,7 +80,7 @@ struct State {
     /// How many PINGs were sent, and how many of them are answered or lost with their connection.
     pings: u64,
     pongs: u64,
-    /// Set while a script runs that may be [undone](undo).
+    /// Set while a script runs that may be [undone](notice).
     held: Option<Held>,
 }
 

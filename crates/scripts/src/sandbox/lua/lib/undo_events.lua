@@ -1,5 +1,5 @@
 -- Tells the wefts that listen to this server's keyspace notifications where the writes of a run begin, and whether they stay. These wefts
--- hold the notifications back until then (`crates/shards/src/upstream/feed/subscriber/undo.rs`).
+-- hold the notifications back until then (`crates/shards/src/upstream/feed/subscriber/notice.rs`).
 local constant, shard = require('constant'), require('shard')
 local undo_events = {}
 
