@@ -15,6 +15,7 @@ mod proofs;
 mod receivers;
 mod refusal;
 mod search;
+mod stand_ins;
 mod undo;
 mod whole;
 

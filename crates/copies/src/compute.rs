@@ -197,7 +197,7 @@ impl Computations {
             writes::refuse_hidden(steps.search, &shared, &changes, &heard, &replay)?;
         }
         if !heard.shards.is_empty() {
-            Box::pin(heard.refuse_false_events(&self.shards, job.commands, &changes, &replay)).await?;
+            Box::pin(heard.refuse_false_events(&self.shards, &changes, &replay)).await?;
         }
         self.refuse_eviction(steps.search, changes.iter().map(|change| (change.item.place, change.staged_bytes()))).await?;
         self.try_out(&mut changes, &worked).await?;

@@ -37,24 +37,14 @@ impl Heard {
         by_value.map(|change| change.item).filter(|item| self.shards.contains(&item.place.shard))
     }
 
-    /// Checks that no client is known to get false events of `changes`, the result of `commands`.
+    /// Checks that no client is known to get false events of `changes`.
     ///
-    /// MOVE is exempt. Only that command has its events, and it would write to both participants at once. So is a key whose time may end
-    /// during the commit, where no command could be repeated with the same result.
+    /// A key whose time may end during the commit is exempt, because no command could be repeated with the same result.
     ///
     /// # Errors
     /// [`ExecError::Rejected`] if one would.
-    pub(crate) async fn refuse_false_events(
-        &self,
-        shards: &Shards,
-        commands: &[CrossShardCommand],
-        changes: &[Change<'_>],
-        replay: &Replay,
-    ) -> Result<(), ExecError> {
-        let moved =
-            BTreeSet::from_iter(commands.iter().filter(|command| command.spec.name == "move").map(|command| command.request.arg(1)));
-        let is_exempt = |item: &Item| moved.contains(&item.key[..]) || replay.expiring.contains(&item.name());
-        let misled = Vec::from_iter(self.misled(changes, replay).filter(|item| !is_exempt(item)));
+    pub(crate) async fn refuse_false_events(&self, shards: &Shards, changes: &[Change<'_>], replay: &Replay) -> Result<(), ExecError> {
+        let misled = Vec::from_iter(self.misled(changes, replay).filter(|item| !replay.expiring.contains(&item.name())));
         for shard in BTreeSet::from_iter(misled.iter().map(|item| item.place.shard)) {
             let items = Vec::from_iter(misled.iter().copied().filter(|item| item.place.shard == shard));
             if has_audience(shards, shard, &items).await {

@@ -8,27 +8,31 @@
 //! - After them, a PEXPIREAT with NX gives such a key its expiry. It changes nothing if the key has one.
 //!
 //! Neither causes a notification unless the key has vanished. [`fields`] does the same for the fields of a hash. Each write has one key: a
-//! command that computes on others is [`derived`] from its result. If weft cannot repeat a write, its key is left out. That key then
-//! [commits as usual](crate::copy::written), unless a client [would hear that](crate::heard).
+//! command that computes on others is [`derived`] from its result, and SPOP and MOVE get a [`stand_in`]. If weft cannot repeat a write, its
+//! key is left out. That key then [commits as usual](crate::copy::written), unless a client [would hear that](crate::heard).
 
 pub(crate) mod derived;
 mod fields;
 mod modules;
+mod stand_in;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::replace;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use weft_redis::command::{self, Access, DERIVING, Effect, Flags, KeyRef, Keys, Part, ValueType};
+use futures::future::join_all;
+use weft_redis::command::{self, Access, Effect, Flags, KeyRef, Keys, Part, ValueType};
 use weft_redis::dump::{self, Format};
 use weft_redis::resp::{Request, parse_number};
 use weft_routing::route::{self, Place, Routed};
+use weft_routing::slot_map::ShardId;
 use weft_shards::upstream::{give_way, reply_room};
 use weft_txn::ExecError;
 
 use self::derived::Derivation;
 use self::fields::{ExpiringFields, FieldExpiry, on_fields};
+use self::stand_in::{Event, MOVE_FROM, MOVE_TO, Notices, SPOP};
 use crate::call::{Call, Calls, HUGE};
 use crate::clocks::Conversion;
 use crate::command::CrossShardCommand;
@@ -91,6 +95,19 @@ enum Action {
     Derive(Box<Derivation>),
     /// Ends the key as the source of a RENAME.
     RenameAway,
+    /// Does what a write with this event has done.
+    StandIn(Event, Vec<Request>),
+}
+
+impl Action {
+    /// The event of its call, if its commands have others.
+    fn replaced_event(&self) -> Option<Event> {
+        match self {
+            Self::StandIn(event, _) => Some(*event),
+            Self::Derive(derivation) if derivation.name == "move" => Some(MOVE_TO),
+            _ => None,
+        }
+    }
 }
 
 /// A time to live, as a call has set it.
@@ -136,9 +153,9 @@ impl Computations {
         let mut log = Log::new(items, worked, began_ms..=now_ms, self.shards.abilities().evicts);
         let mut calls = Calls::of(job.commands, job.proto, Some(worked), &worked.looks);
         while let Some(mut call) = calls.next(|_| false).await? {
-            // A COPY to another database has lost its name, because its words alone do not tell where its keys are.
-            if job.commands[call.id.0].spec.name == "copy" {
-                call.name = "copy";
+            // A write to another database has lost its name, because its words alone do not tell where its keys are.
+            if let name @ ("copy" | "move") = job.commands[call.id.0].spec.name {
+                call.name = name;
             }
             if !job.commands[call.id.0].is_unheard && log.add(&call, review).is_none() {
                 log.left_out.extend(call.written.iter().cloned());
@@ -164,7 +181,16 @@ impl Computations {
         }
         log.writes.retain(|write| !log.left_out.contains(&write.key));
         self.try_derived(&mut log, Conversion::of(job.commands, items, worked), worked).await?;
-        Ok(log.replay(worked, |place| self.unused_name(place)).await?)
+        let notices = self.notices_for(&log).await;
+        Ok(log.replay(worked, &notices, |place| self.unused_name(place)).await?)
+    }
+
+    /// The notices at the shards where other commands stand in for writes of `log`.
+    async fn notices_for(&self, log: &Log<'_>) -> BTreeMap<ShardId, Notices> {
+        let replaced = log.writes.iter().filter(|write| write.action.replaced_event().is_some());
+        let shards = BTreeSet::from_iter(replaced.map(|write| log.keys[&write.key].0.place.shard));
+        let asked = shards.into_iter().map(async |shard| Some((shard, Notices::at(&self.shards, shard).await?)));
+        join_all(asked).await.into_iter().flatten().collect()
     }
 
     /// Prepares the values that the writes of `log` have derived for their shards, and asks those whether they can take them.
@@ -232,7 +258,7 @@ impl<'a> Log<'a> {
         if !call.written.iter().any(|name| call.id.1 == CUT || is_write(name)) {
             return Some(());
         }
-        if DERIVING.contains(&call.name) {
+        if derived::is_derivation(call.name) {
             return self.add_derivation(call);
         }
         if let Some(requests) = modules::requests(call) {
@@ -269,19 +295,24 @@ impl<'a> Log<'a> {
 
     /// Adds `call`, which has derived a key from others.
     fn add_derivation(&mut self, call: &Call) -> Option<()> {
-        let is_rename = call.touch.part == Part::Rename;
-        let key = if is_rename { (call.db, call.request.arg_bytes(2)) } else { call.written.last()?.clone() };
-        if !is_rename && call.written.len() > 1 {
-            return None;
-        }
+        let source = (call.db, call.request.arg_bytes(1));
+        let (key, end_of_source) = match call.name {
+            "move" => {
+                let unlink = Action::StandIn(MOVE_FROM, vec![with_key(&["UNLINK"], &source.1)]);
+                (call.written.iter().find(|name| **name != source)?.clone(), Some(unlink))
+            }
+            _ if call.touch.part == Part::Rename => ((call.db, call.request.arg_bytes(2)), Some(Action::RenameAway)),
+            _ if call.written.len() > 1 => return None,
+            _ => (call.written.last()?.clone(), None),
+        };
         // The run has noted the source only after the search has overwritten it.
         if call.name.starts_with("geo") && call.keys.iter().all(|at| call.arg(*at) == key.1) {
             return self.push(call, key, Action::Run(call.request.clone()));
         }
         let derivation = Derivation::of(call);
         self.lacks_values |= derivation.is_none();
-        if is_rename {
-            self.push(call, (call.db, call.request.arg_bytes(1)), Action::RenameAway)?;
+        if let Some(action) = end_of_source {
+            self.push(call, source, action)?;
         }
         self.push(call, key, Action::Derive(Box::new(derivation?)))
     }
@@ -324,6 +355,7 @@ impl<'a> Log<'a> {
             "pexpireat" => self.expiry(call, key, b"pxat", 2)?,
             "hsetex" if call.is(call.behind(2, "nx xx fnx fxx keepttl"), "fields") => Action::Run(call.request.clone()),
             "hgetex" if call.is(2, "persist") => Action::Run(call.request.clone()),
+            "spop" => Action::StandIn(SPOP, Effects::of_call(call, key, None, false)?),
             _ if call.is_among(REPEATABLE) => Action::Run(call.request.clone()),
             "xclaim" if call.integer(4)? > 0 => {
                 // No reply tells which deliveries of deleted entries it has ended. A claim for which no entry is idle enough ends just those.
@@ -420,7 +452,12 @@ impl<'a> Log<'a> {
     }
 
     /// The commands for the keys that are not left out. `spare` makes an internal name at a place.
-    async fn replay(self, worked: &Worked, spare: impl Fn(Place) -> Result<Bytes, ExecError>) -> Result<Replay, ExecError> {
+    async fn replay(
+        self,
+        worked: &Worked,
+        notices: &BTreeMap<ShardId, Notices>,
+        spare: impl Fn(Place) -> Result<Bytes, ExecError>,
+    ) -> Result<Replay, ExecError> {
         let ends_soon = |(item, after): &(&Item, Option<&Image>)| {
             after.zip(worked.now_at(item)).is_some_and(|(after, now_ms)| (1..now_ms + IMMINENT_MS).contains(&after.expires_ms))
         };
@@ -457,8 +494,10 @@ impl<'a> Log<'a> {
             let now_ms = worked.now_at(item).ok_or(ExecError::Unreachable)?;
             // A time that has passed by commit would delete the key, which then never sends `expired`.
             let is_imminent = (1..now_ms + IMMINENT_MS).contains(&expires_ms) || self.fleeting.contains(&name);
-            let requests = match action {
+            let event = action.replaced_event();
+            let mut requests = match action {
                 Action::Run(request) => vec![request],
+                Action::StandIn(_, requests) => requests,
                 Action::Expire(Some(time_ms)) if is_imminent => vec![with_key(&["PEXPIRE", &time_ms.to_string()], key)],
                 // Only the last expiry lasts, and the scripts may have read it.
                 Action::Expire(_) if expires_ms > 0 => vec![with_key(&["PEXPIREAT", &expires_ms.to_string()], key)],
@@ -469,6 +508,9 @@ impl<'a> Log<'a> {
                     vec![derived::transfer("rename", key, &spare), with_key(&["UNLINK"], &spare)]
                 }
             };
+            if let Some((event, notices)) = event.zip(notices.get(&item.place.shard)) {
+                requests = notices.enclose(requests, event, &name);
+            }
             let outcome = if expires_ms > 0 || item.expires_ms().is_some() { Outcome::MayFail } else { Outcome::MustSucceed };
             for request in requests {
                 // A full server judges a script by its first write.

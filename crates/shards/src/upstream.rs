@@ -50,7 +50,7 @@ pub use feed::invalidation_conn::{InvalidationConn, InvalidationSink};
 pub use feed::key_tracking_conn::{KeySink, KeyTrackingConn};
 pub use feed::listener_conn::note_fan_out;
 pub use feed::monitor_conn::{MonitorConn, MonitorSink};
-pub use feed::subscriber::{Fence, MessageSink, Published, SHARING_LEASE, Subscriber, Topic, TopicKind};
+pub use feed::subscriber::{Fence, MessageSink, Published, Replacement, SHARING_LEASE, Subscriber, Topic, TopicKind};
 pub use give_way::{give_way, give_way_after};
 pub use node::call::{call_dedicated, call_node, needs_own_conn, read_node, write_node};
 pub use node::leased::{Leased, LeasedConn};

@@ -15,7 +15,7 @@ use crate::copy::image::{Image, Name, Words, digits, with_key};
 
 /// A call that has derived a key.
 pub(super) struct Derivation {
-    name: &'static str,
+    pub(super) name: &'static str,
     /// For a geospatial search: its words, and the position of its source.
     search: Option<(Words, usize)>,
     /// What the run has noted.
@@ -34,7 +34,7 @@ impl Derivation {
     pub(super) fn requests(self, key: &[u8], spare: &[u8], now_ms: i64) -> Vec<Request> {
         // An empty result deletes the key.
         let Some(value) = self.value else { return vec![with_key(&["DEL"], key)] };
-        if self.name == "restore" {
+        if matches!(self.name, "restore" | "move") {
             return value.requests(key);
         }
         let expires_ms = value.expires_ms;
@@ -57,9 +57,14 @@ impl Derivation {
     }
 }
 
+/// Whether the command `name` derives a key. No script on copies can call MOVE.
+pub(super) fn is_derivation(name: &str) -> bool {
+    DERIVING.contains(&name) || name == "move"
+}
+
 /// The key whose value a run has to note after `command`, if that derives a key. `calls.lua` makes the same choice for scripts.
 pub(crate) fn noted_key(command: &CrossShardCommand) -> Option<Name> {
-    if !DERIVING.contains(&command.spec.name) {
+    if !is_derivation(command.spec.name) {
         return None;
     }
     let written = command.keys.iter().rposition(|(key, _)| key.access == Access::Write)?;

@@ -284,6 +284,11 @@ impl Node {
         Rc::clone(subscriber.get_or_insert_with(|| Subscriber::open(self.link(0, Proto::Resp2), Rc::clone(sink))))
     }
 
+    /// The channel for the notices of a [`Replacement`](super::Replacement) at this node.
+    pub fn notice_channel(&self) -> Bytes {
+        super::Topic::notices(&self.handshake).name
+    }
+
     /// A new connection that tells `sink` which keys change. The caller closes it and calls its
     /// [`check_timeouts`](InvalidationConn::check_timeouts).
     pub fn feed(&self, sink: Rc<dyn InvalidationSink>) -> Rc<InvalidationConn> {

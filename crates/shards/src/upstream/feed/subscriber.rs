@@ -29,6 +29,7 @@ use weft_redis::resp::{Request, ServerError, elements};
 use weft_redis::slot::Slot;
 use weft_settings::config::Credentials;
 
+pub use self::notice::Replacement;
 use self::notice::{Held, Notice};
 pub use self::topic::{Topic, TopicKind};
 use super::listener_conn::{self, ListenerConn, Listens};
@@ -55,7 +56,7 @@ pub struct Subscriber {
     complaints: Seldom,
     credentials: Credentials,
     is_clustered: bool,
-    undo_notices: Topic,
+    notices: Topic,
 }
 
 #[derive(Default)]
@@ -80,7 +81,7 @@ struct State {
     /// How many PINGs were sent, and how many of them are answered or lost with their connection.
     pings: u64,
     pongs: u64,
-    /// Set while a script runs that may be [undone](notice).
+    /// Set between two [notices](notice).
     held: Option<Held>,
 }
 
@@ -135,7 +136,7 @@ impl Subscriber {
             complaints: Seldom::default(),
             credentials: link.handshake.credentials.clone(),
             is_clustered,
-            undo_notices: Topic::undo_notices(if is_clustered { &link.handshake.shard } else { "" }),
+            notices: Topic::notices(&link.handshake),
         });
         tokio::task::spawn_local(listener_conn::run(Rc::clone(&this), link));
         this
@@ -167,7 +168,7 @@ impl Subscriber {
 
     /// Subscribes to the notices that tell true keyspace notifications from others, or unsubscribes.
     pub fn listen_for_notices(&self, is_wanted: bool) {
-        self.listen(&self.undo_notices, is_wanted.into());
+        self.listen(&self.notices, is_wanted.into());
         if self.is_clustered {
             self.listen(Topic::echo_notices(), is_wanted.into());
         }
@@ -396,7 +397,7 @@ impl Subscriber {
 
     /// Takes in the message in `frame`. False if it has to wait for the outcome of a script, and there is no memory for that.
     fn take_message(&self, topic: &Topic, frame: &Bytes) -> bool {
-        if *topic == self.undo_notices {
+        if *topic == self.notices {
             return Published::of(frame).is_some_and(|notice| self.take_notice(&Notice::parse(&notice.text)));
         }
         if let Some(held) = &mut self.state.borrow_mut().held {
@@ -406,11 +407,13 @@ impl Subscriber {
         true
     }
 
-    /// Passes on those held messages that are true after `notice`. False if one is malformed.
+    /// Passes on those held messages that are true after `notice`, and its own in place of the first false one. False if one is malformed.
     fn take_notice(&self, notice: &Notice) -> bool {
-        let held = self.state.borrow_mut().held.take();
+        let held = self.state.borrow_mut().held.take().unwrap_or_default();
         let is_true = |frame: &&Bytes| Published::of(frame).is_none_or(|message| notice.confirms(&message.channel, &message.text));
-        let are_understood = held.iter().flat_map(|held| &held.frames).filter(is_true).all(|frame| self.understands(frame));
+        let (earlier, later) = held.frames.split_at(held.frames.iter().position(|frame| !is_true(&frame)).unwrap_or(0));
+        let own = notice.frames(self.state.borrow().topics.iter().filter(|(_, wish)| wish.granted > 0).map(|(topic, _)| topic));
+        let are_understood = earlier.iter().chain(&own).chain(later.iter().filter(is_true)).all(|frame| self.understands(frame));
         self.state.borrow_mut().held = matches!(notice, Notice::Begin).then(Held::default);
         are_understood
     }

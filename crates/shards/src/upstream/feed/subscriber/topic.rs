@@ -16,6 +16,8 @@ use bytes::Bytes;
 use weft_redis::slot::Slot;
 use weft_routing::route::MARKER_PREFIX;
 
+use crate::upstream::Handshake;
+
 /// The three separate namespaces of subscriptions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum TopicKind {
@@ -66,8 +68,10 @@ impl Topic {
         &TOPIC
     }
 
-    /// The channel on which scripts tell whether their writes stay. In a cluster, `node` is the ID of their server, and otherwise empty.
-    pub(super) fn undo_notices(node: &str) -> Self {
+    /// The channel on which scripts and commits correct the keyspace notifications of the server that gets this `handshake`.
+    pub(in crate::upstream) fn notices(handshake: &Handshake) -> Self {
+        // The nodes of a cluster pass each message on, so each has a channel of its own.
+        let node = if handshake.is_clustered { &handshake.shard } else { "" };
         Self { kind: TopicKind::Channel, name: format!("{MARKER_PREFIX}undo:{node}").into() }
     }
 
