@@ -137,7 +137,9 @@ impl Engine {
 
     /// Like [`execute`](Self::execute), for commands that may [leave their database](Routed::may_leave_database).
     pub async fn execute_with_scripts(&self, transaction: Transaction, proto: Proto) -> Result<Executed, ExecError> {
-        if !transaction.commands.iter().any(Routed::may_leave_database) {
+        // At a server that takes no locks, none can stand in for a watch.
+        let takes_locks = || self.shards.refuse_unfit([&transaction.commands[0].place].into_iter(), || false).is_ok();
+        if !transaction.commands.iter().any(Routed::may_leave_database) || !takes_locks() {
             return self.execute(transaction, proto).await;
         }
         let Transaction { commands, conditions, watch } = transaction;

@@ -176,3 +176,39 @@ fn a_function_that_keeps_to_its_database_checks_no_other() {
     }
     assert_eq!(shards.servers()[0].calls("select"), selects);
 }
+
+#[test]
+fn a_script_under_a_watch_neither_sees_its_locks_nor_takes_them_to_another_database() {
+    let shards = Shards::fixed(Flavor::main(), 1);
+    let weft = Weft::start(&shards);
+    let (mut client, mut direct) = (weft.client(), shards.servers()[0].client());
+    let digest = direct.call(&["SCRIPT", "LOAD", "redis.call('SWAPDB', 5, 6) redis.call('SELECT', 6) return redis.call('KEYS', '*')"]);
+    for (first, exec) in [("WATCH key", "EXEC"), ("UNWATCH", "EXEC XX key"), ("WATCH other", "EXEC XX key")] {
+        for command in ["FLUSHALL", "SELECT 5", "SET key 1", first, "MULTI"] {
+            client.must_ok(command);
+        }
+        client.must_queue(&["EVALSHA", &digest.text().unwrap(), "0"]);
+        client.must_reply(exec, Reply::array([Reply::array(["key"])]));
+        for (database, size) in [(5, 0), (6, 1)] {
+            direct.must_ok(&format!("SELECT {database}"));
+            direct.must_int("DBSIZE", size);
+        }
+    }
+}
+
+#[test]
+fn a_function_that_selects_runs_under_conditions_at_a_server_that_denies_scripts() {
+    let shards = Shards::fixed(Flavor::main(), 1);
+    let mut direct = shards.servers()[0].client();
+    load(&mut direct, ADD);
+    direct.must_ok("ACL SETUSER default -eval -evalsha -script");
+    let weft = Weft::start(&shards);
+    let mut client = weft.client();
+    for (exec, expected) in [("EXEC NX key", Some(Reply::from(1))), ("EXEC XX key", None), ("EXEC", Some(Reply::from(2)))] {
+        client.must_ok("MULTI");
+        client.must_queue("FCALL add 1 key");
+        let reply = client.call(exec);
+        assert!(!matches!(reply, Reply::Error(_)), "{exec}: {reply:?}");
+        assert_eq!(reply.items().map(|replies| replies[0].clone()), expected, "{exec}");
+    }
+}

@@ -3,7 +3,8 @@
 //! Records would not do. Each database commits and releases its locks by itself, so it could be free again before a command of another
 //! database writes there. Instead one connection watches and checks the locks in all these databases, and then runs a MULTI.
 //!
-//! A failed MULTI consumes its watches. So an EXEC with a client's watch or with conditions holds its keys meanwhile.
+//! A failed MULTI consumes its watches. So an EXEC with a client's watch or with conditions holds its keys meanwhile. Its MULTI begins by
+//! releasing them, because a script could see the locks, or take them to another database by SWAPDB.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -19,7 +20,7 @@ use super::Hold;
 use crate::one_phase::{lost, native_replies, refused};
 use crate::outcome::{ExecError, Executed, require};
 use crate::protocol::hold::{has_all, looks};
-use crate::protocol::internal_keys::WILDCARD;
+use crate::protocol::internal_keys::{self, WILDCARD};
 use crate::protocol::lock::named;
 use crate::protocol::part::{Parts, divide, divide_if};
 use crate::protocol::watch::Fate;
@@ -143,7 +144,7 @@ impl<'a> Step<'a> {
         let mut awaited = self.home;
         loop {
             let attempt = async |target: Target| match self.look(&target, None).await {
-                Ok(Look::Free(leased)) => self.send(leased).await.map(|replies| Ok((replies, Rc::clone(target.node())))),
+                Ok(Look::Free(leased)) => self.send(leased, None).await.map(|replies| Ok((replies, Rc::clone(target.node())))),
                 Ok(Look::Locked(place)) if place != awaited => Attempt::Done(Err(place)),
                 Ok(Look::Locked(_) | Look::HoldLost) => Attempt::Locked(None),
                 Err(failure) => failure.map(|never| match never {}),
@@ -164,6 +165,9 @@ impl<'a> Step<'a> {
             let locks = Vec::from_iter(places.iter().map(|place| (*place, self.batches[place].keys.clone())));
             let mut hold = Hold::of_locks(self.waits, locks, self.deadline).await?;
             let ended = self.run_under(&mut hold, conditions, watch, &exec_start).await;
+            if let Ok(Held::Over(Executed::Replies(_), _)) = ended {
+                hold.batches = Rc::new([]);
+            }
             hold.is_intact = false;
             hold.release().await;
             match ended? {
@@ -202,7 +206,7 @@ impl<'a> Step<'a> {
                 Fate::Lost => return Ok(Held::Over(start.lost(shards)?, None)),
             }
             let node = Rc::clone(leased.node());
-            match self.send(leased).await {
+            match self.send(leased, Some(hold)).await {
                 Attempt::Done(replies) => return Ok(Held::Over(Executed::Replies(replies), Some(node))),
                 Attempt::Failed(error) => return Err(error),
                 Attempt::Locked(_) | Attempt::Redirected(_) => {}
@@ -270,18 +274,21 @@ impl<'a> Step<'a> {
         requests
     }
 
-    /// Runs the commands on `leased`, unless something that it watches has changed.
-    async fn send(&self, mut leased: Leased) -> Attempt<Vec<Bytes>> {
+    /// Releases `hold` and runs the commands on `leased`, unless something that it watches has changed.
+    async fn send(&self, mut leased: Leased, hold: Option<&Hold>) -> Attempt<Vec<Bytes>> {
+        let releases = hold.map_or_else(Vec::new, releases);
+        let commands = self.commands.iter().map(|command| (command.place, command.request.clone()));
         let mut queued = Vec::new();
         let mut positions = Vec::new();
         let mut selected = self.home;
-        for command in self.commands {
-            if std::mem::replace(&mut selected, command.place) != command.place {
-                queued.push(select(command.place).into_bytes());
+        for (place, request) in releases.into_iter().chain(commands) {
+            if std::mem::replace(&mut selected, place) != place {
+                queued.push(select(place).into_bytes());
             }
             positions.push(queued.len());
-            queued.push(command.request.bytes().clone());
+            queued.push(request.into_bytes());
         }
+        positions.drain(..positions.len() - self.commands.len());
         if selected != self.home {
             queued.push(select(self.home).into_bytes());
         }
@@ -316,6 +323,23 @@ fn obstacle(replies: &[(Place, &[Bytes])], hold: Option<&Hold>) -> Result<Option
         }
     }
     Ok(None)
+}
+
+/// The commands that release `hold`, if it has all of its locks.
+fn releases(hold: &Hold) -> Vec<(Place, Request)> {
+    let tid = hold.tid().name();
+    let mut requests = Vec::new();
+    for (place, Batch { participant: at, keys, .. }) in hold.batches.iter() {
+        let leave = |command: &[u8], name: Bytes| (*place, Request::new(&[command, &name, tid.as_bytes()]));
+        for lock in keys {
+            requests.push(match lock.mode {
+                LockMode::Shared => leave(b"HDEL", internal_keys::shared_lock(at, &lock.key)),
+                _ => (*place, Request::new(&[&b"DEL"[..], &internal_keys::exclusive_lock(at, &lock.key)])),
+            });
+        }
+        requests.extend([leave(b"SREM", internal_keys::lock_set(at)), leave(b"HDEL", internal_keys::holds(at))]);
+    }
+    requests
 }
 
 fn holds(hold: &Hold, place: Place) -> bool {
