@@ -1,7 +1,7 @@
 //! A model check of the routes: under each `pipeline_order`, requests take effect in the order that the manual promises, and all of them end.
 //!
 //! One connection sends three requests with keys of their own, which arrive together or one by one. The proxy's own rules start them: the
-//! table of routes, the [`Lane`], the scheduler's policy and the [`RetrySteps`]. Any request may meet a lock, and then applies nothing.
+//! table of routes, the [`Lane`] and the scheduler's policy. Any request may meet a lock, and then applies nothing.
 //!
 //! A unit or a held group is one step here, which the parent model justifies. `crates/models/isolation/window.rs` checks the order of plain
 //! commands at one participant, and `crates/models/key_order.rs` that on common keys.
@@ -9,7 +9,6 @@
 use stateright::{Checker, HasDiscoveries, Model, Property};
 use weft_routing::order::lane::{Destination, Lane};
 use weft_routing::order::profile::{Profile, UnitKind};
-use weft_routing::order::retry::{Retry, RetrySteps};
 use weft_routing::order::round::{Round, Waiting};
 use weft_routing::order::route::{Kind, Obstacle, Route, Situation};
 use weft_routing::order::{Jobs, Pipeline};
@@ -24,6 +23,8 @@ enum Mutant {
     NoLane,
     /// A job does not close the lane.
     LaneStaysOpen,
+    /// Nor does a retry.
+    LaneStaysOpenAtRetry,
     /// The session starts new requests while an earlier one waits for its retry.
     StartsBeforeRetries,
     /// The scheduler begins a round while a direct request is in flight.
@@ -60,7 +61,6 @@ enum Stage {
 struct World {
     requests: [Request; 3],
     lane: Lane,
-    retries: RetrySteps,
     is_out_of_order: bool,
 }
 
@@ -74,8 +74,9 @@ enum Act {
         number: usize,
         is_locked: bool,
     },
+    /// The first request that has met a lock runs, and the plain commands behind it may become jobs.
     Retry {
-        is_locked: bool,
+        makes_jobs: bool,
     },
     BeginRound,
 }
@@ -191,21 +192,19 @@ impl Rules {
         }
     }
 
-    fn retry(&self, world: &mut World, is_locked: bool) {
-        let mut numbers = world.numbers(|stage| stage == Stage::Retry);
-        let head = numbers[0];
-        numbers.retain(|number| world.requests[*number].shard == world.requests[head].shard);
-        let count = match world.retries.next(head as u64) {
-            Retry::Exclusive => 1,
-            Retry::Together(_) if is_locked => 0,
-            Retry::Together(count) => count,
-        };
-        for number in numbers.into_iter().take(count) {
-            self.apply(world, number);
+    fn retry(&self, world: &mut World, makes_jobs: bool) {
+        let numbers = world.numbers(|stage| stage == Stage::Retry);
+        for number in numbers[1..].iter().rev() {
+            let request = &mut world.requests[*number];
+            if !makes_jobs || !matches!(request.class, Class::Read | Class::Write) {
+                break;
+            }
+            request.stage = Stage::Job;
         }
-        if !world.has(Stage::Retry) {
-            world.retries = RetrySteps::default();
+        if !self.has(Mutant::LaneStaysOpenAtRetry) {
+            world.lane.close();
         }
+        self.apply(world, numbers[0]);
     }
 
     fn begin_round(&self, world: &mut World) {
@@ -242,12 +241,7 @@ impl Model for Rules {
         for &first in kinds.iter().filter(|first| first.shard != Some(1)) {
             for &second in &kinds {
                 for &third in &kinds {
-                    worlds.push(World {
-                        requests: [first, second, third],
-                        lane: Lane::EMPTY,
-                        retries: RetrySteps::default(),
-                        is_out_of_order: false,
-                    });
+                    worlds.push(World { requests: [first, second, third], lane: Lane::EMPTY, is_out_of_order: false });
                 }
             }
         }
@@ -266,7 +260,7 @@ impl Model for Rules {
             }
         }
         if has_retries && !has_direct {
-            acts.extend([false, true].map(|is_locked| Act::Retry { is_locked }));
+            acts.extend([false, true].map(|makes_jobs| Act::Retry { makes_jobs }));
         }
         let awaits_replies = has_direct && !self.has(Mutant::RoundBeforeReplies);
         let awaits_retries = has_retries && !self.has(Mutant::RoundBeforeRetries);
@@ -280,7 +274,7 @@ impl Model for Rules {
         match act {
             Act::Start { has_more_input } => self.start(&mut next, has_more_input),
             Act::Arrive { number, is_locked } => self.arrive(&mut next, number, is_locked),
-            Act::Retry { is_locked } => self.retry(&mut next, is_locked),
+            Act::Retry { makes_jobs } => self.retry(&mut next, makes_jobs),
             Act::BeginRound => self.begin_round(&mut next),
         }
         Some(next)
@@ -310,7 +304,7 @@ fn every_route_keeps_the_promised_order() {
 #[test]
 fn each_rule_is_needed() {
     use Mutant::*;
-    for mutant in [NoLane, LaneStaysOpen, StartsBeforeRetries, RoundBeforeReplies, RoundBeforeRetries] {
+    for mutant in [NoLane, LaneStaysOpen, LaneStaysOpenAtRetry, StartsBeforeRetries, RoundBeforeReplies, RoundBeforeRetries] {
         let rules = Rules { order: PipelineOrder::All, mutant: Some(mutant) };
         let checker = rules.checker().finish_when(HasDiscoveries::AnyOf([ORDER].into()));
         assert!(checker.spawn_bfs().join().discovery(ORDER).is_some(), "{mutant:?}");

@@ -198,6 +198,7 @@ impl Session {
             && let Poll::Ready(ExclusiveRetry) = self.scheduler.poll(&mut self.client, cx)
         {
             self.scheduler.begin_exclusive(&self.client);
+            self.direct.note_retry();
             polled = Poll::Ready(Event::Retry);
         }
         match &polled {

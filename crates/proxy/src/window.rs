@@ -4,9 +4,11 @@
 //! may come in any order. Complete entries at the head move to the output of the [`Writer`].
 //!
 //! ```text
+//!                                    ┌─────────────────────────┐
+//!                                    │                         ▼
 //! direct ──a lock or a redirect──▶ Retry ──▶ Exclusive ◀── Scheduled
-//!    │                               │           │             │
-//!    └───────────────────────────────┴─▶ reply ◀─┴─────────────┘
+//!    │                                           │             │
+//!    └─────────────────────────────────▶ reply ◀─┴─────────────┘
 //! ```
 //!
 //! When a direct request changes to `Retry`, so do the later reads of its participant, because they have run too early. Their replies are
@@ -434,21 +436,23 @@ impl Window {
         have_ended
     }
 
-    /// The head, if it is a plain command that waits for its retry, and the next such commands of its participant: at most `count_max`, each
-    /// with its ticket. They were in flight beside the requests for other participants, so they may pass those.
-    pub(crate) fn retries_of_first_participant(&self, count_max: usize) -> Vec<(u64, Pending)> {
+    /// The last request between the head and the ticket `end` that waits for its retry, with its ticket. `None` unless it is a plain command.
+    pub(crate) fn last_retry_before(&self, end: u64) -> Option<(u64, Pending)> {
         let inner = self.inner.borrow();
-        let mut retries = Vec::new();
-        let Some(first) = inner.entries.front().and_then(Entry::place_of_retry) else { return retries };
-        for (ticket, entry) in (inner.head_ticket..).zip(&inner.entries) {
-            let Some(place) = entry.place_of_retry() else { continue };
-            match &entry.sent {
-                _ if place != first => {}
-                Some(Sent::Command(pending)) if retries.len() < count_max => retries.push((ticket, pending.clone())),
-                _ => break,
-            }
+        let entry = |ticket: u64| &inner.entries[(ticket - inner.head_ticket) as usize];
+        let ticket = (inner.head_ticket + 1..end).rfind(|ticket| matches!(entry(*ticket).state, State::Retry))?;
+        match entry(ticket) {
+            Entry { class: RequestClass::Message | RequestClass::Script, .. } => None,
+            Entry { sent: Some(Sent::Command(pending)), .. } => Some((ticket, pending.clone())),
+            _ => None,
         }
-        retries
+    }
+
+    /// Notes that the request with `ticket`, which waited for its retry, has become a job.
+    pub(crate) fn schedule_retry(&self, ticket: u64) {
+        let mut inner = self.inner.borrow_mut();
+        let Some(index) = inner.index(ticket) else { return };
+        inner.entries[index].state = State::Scheduled;
     }
 }
 

@@ -9,7 +9,6 @@
 //! | [`lane`] | whether a request may be in flight beside the direct ones before it |
 //! | [`round`], with [`profile`] and [`components`] | which jobs run next, and whether they lock their keys first |
 //! | [`progress`] | when a round may be sent behind others, and when it may go again |
-//! | [`retry`] | how a request that has not run is tried again |
 //!
 //! With `none`, AUTH, HELLO, WATCH, CLIENT, subscriptions, blocking commands and a SELECT of another database keep their order too.
 
@@ -18,7 +17,6 @@ pub mod lane;
 mod predecessors;
 pub mod profile;
 pub mod progress;
-pub mod retry;
 pub mod round;
 pub mod route;
 

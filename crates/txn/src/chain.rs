@@ -247,25 +247,6 @@ pub async fn advance(waits: &Waits, links: &[&Link], terms: ChainTerms) -> Resul
     Ok(ran)
 }
 
-/// Sends `links` of plain commands without waiting. Fails with [`ExecError::LockWait`] if the first one cannot run now.
-pub async fn try_once(waits: &Waits, links: &[&Link], proto: Proto) -> Result<Vec<LinkResult>, ExecError> {
-    let writes = links.iter().any(|link| link.writes);
-    for form in [Form::Digest, Form::Text] {
-        let terms = ChainTerms { kind: ChainKind::Pipeline, proto, form, needs_own_conn: false, selects: false };
-        let flight = Flight::of(links, terms, &waits.shards.upstreams.map()).ok_or(ExecError::Unreachable)?;
-        waits.shards.refuse_without_multi(&flight.first().participant)?;
-        let target = waits.shards.target(&flight.first().participant, None).ok_or(ExecError::LockWait)?;
-        match send(&target, &flight, terms, writes).await {
-            // The server lacks weft's script.
-            Attempt::Done(Some(ran)) if ran.is_empty() => {}
-            Attempt::Done(Some(ran)) => return Ok(ran),
-            Attempt::Failed(error) => return Err(error),
-            Attempt::Done(None) | Attempt::Locked(_) | Attempt::Redirected(_) => break,
-        }
-    }
-    Err(ExecError::LockWait)
-}
-
 /// Sends `scripts` to all shards but that of `place`, and waits for none.
 fn load_elsewhere(waits: &Waits, scripts: &[&Guarded], place: Place, proto: Proto) {
     let map = waits.shards.upstreams.map();

@@ -120,6 +120,11 @@ impl Direct {
         }
     }
 
+    /// Notes that a request goes again. Those behind it may have become jobs.
+    pub(super) fn note_retry(&mut self) {
+        self.lane.close();
+    }
+
     /// Whether a script or an EXEC with the number `ticket` should stay with the scheduler.
     pub(super) fn is_backing_off(&self, ticket: u64) -> bool {
         self.backoff.covers(ticket)

@@ -3,8 +3,8 @@
 //! A request on the scheduled route becomes a [`Job`], and so does every request behind it. Each has its entry in the window at once, so
 //! the order of replies is not this module's concern. Jobs run when no direct request is in flight.
 //!
-//! The scheduler also makes all retries, of jobs and of direct requests. A request that has applied nothing goes again
-//! [in a smaller unit, or exclusively](weft_routing::order::retry::Retry). Direct requests come before all jobs, and so do their retries.
+//! The scheduler also makes all retries. A job that has applied nothing goes again [in a smaller unit, or exclusively](job::Retry). A direct
+//! request that has met a lock goes again exclusively, because it may have to wait. The plain commands behind it become jobs.
 //!
 //! **Guarantee:** a request fails, waits for a shard, or is applied only for its own reasons, or to keep its order. Only writes across
 //! participants share a commit, so these succeed or fail together.
@@ -18,7 +18,6 @@
 //! | `planned` | describes a job for the [policy](weft_routing::order::round) that chooses a round |
 //! | `unit`, `held` | run a round: without locks, or under them |
 //! | `turn` | lets a round wait until the one before it is locked or answered |
-//! | `retry` | makes a unit of direct requests that have met a lock |
 //! | `contention` | which keys are better left unlocked |
 //! | `share`, `load` | the memory for the replies of jobs that run, and that of all jobs of a worker |
 
@@ -27,7 +26,6 @@ mod held;
 mod job;
 pub(super) mod load;
 mod planned;
-mod retry;
 mod rounds;
 mod share;
 mod turn;
@@ -124,9 +122,7 @@ impl Scheduler {
 
     /// Notes that this request is answered.
     pub(super) fn end_exclusive(&mut self, client: &Client) {
-        if let Some(schedule) = &mut self.schedule {
-            schedule.end_retries(&client.window);
-        }
+        client.window.end_retries();
         self.drop_finished_schedule(client);
     }
 

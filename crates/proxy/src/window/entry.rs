@@ -89,15 +89,6 @@ impl Entry {
             sent: None,
         }
     }
-
-    /// Its participant, if it waits for a retry and keeps its order by that participant.
-    pub(super) fn place_of_retry(&self) -> Option<Place> {
-        match (&self.state, self.class) {
-            (_, RequestClass::Message | RequestClass::Script) => None,
-            (State::Retry, _) => self.place,
-            _ => None,
-        }
-    }
 }
 
 impl Sent {

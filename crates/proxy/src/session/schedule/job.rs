@@ -9,7 +9,6 @@ use weft_metrics::Counter;
 use weft_redis::command::{Flags, Handling, returns_data};
 use weft_redis::resp::{Proto, ReplyWriter};
 use weft_routing::order::profile::{Profile, UnitKind};
-use weft_routing::order::retry::Retry;
 use weft_routing::plan::{Plan, Way};
 use weft_routing::route::{self, Place, Routed};
 use weft_scripts::plan::Occasion;
@@ -63,6 +62,15 @@ pub(super) enum Stage {
     Answered {
         reply_bytes: usize,
     },
+}
+
+/// How a job goes again after it has met a lock, a redirect or a lack of memory, and has applied nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Retry {
+    /// In a unit of at most so many jobs, and without locks that only keep their order.
+    Together(usize),
+    /// With nothing else of its client in flight. It may then wait for locks and for memory, and any error is its own.
+    Exclusive,
 }
 
 impl Job {

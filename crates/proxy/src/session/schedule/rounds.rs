@@ -10,7 +10,6 @@ use futures::stream::FuturesUnordered;
 use weft_metrics::Counter;
 use weft_routing::order::Jobs;
 use weft_routing::order::profile::{Profile, UnitKind};
-use weft_routing::order::retry::{Retry, RetrySteps};
 use weft_routing::order::round::{Round, RoundPolicy, Waiting};
 use weft_routing::route::Place;
 use weft_settings::config::PipelineOrder;
@@ -20,18 +19,17 @@ use weft_txn::chain::{ChainKind, LastingBaton};
 use weft_txn::with_lock_time;
 
 use super::contention::Contention;
+use super::held;
 use super::job::{Job, Stage};
 use super::load::Counted;
 use super::turn::{Turn, Turns};
 use super::unit::Unit;
-use super::{held, retry};
 use crate::barrier::Running;
 use crate::clients::budget::Claim;
 use crate::execute::{Executor, Services};
 use crate::scripts::group_backoff;
 use crate::session::client::Client;
 use crate::session::pace::{self, Pace};
-use crate::window::Window;
 
 /// The unfinished jobs and retries of a client.
 #[derive(Default)]
@@ -52,7 +50,6 @@ pub(super) struct Schedule {
     baton_place: Option<Place>,
     /// The baton of the rounds under way.
     baton: Option<LastingBaton>,
-    retry_steps: RetrySteps,
 }
 
 /// The head of the window has to be tried again exclusively, which only the session can do. It tells the scheduler when it
@@ -73,8 +70,6 @@ enum Manner {
     Held,
     /// They are a chain of this kind, whose order the shard keeps.
     Continued(ChainKind),
-    /// They were direct requests, and get one try that waits for nothing.
-    Retry,
 }
 
 impl Schedule {
@@ -100,24 +95,21 @@ impl Schedule {
                 return Poll::Pending;
             }
             // The session may be able to start further requests now.
-            if self.end_retries(window) || self.jobs.len() < job_count {
+            if window.end_retries() || self.jobs.len() < job_count {
                 cx.waker().wake_by_ref();
             }
             if !self.may_begin(client) || !window.writer().has_room() {
                 return Poll::Pending;
             }
             let running = ready!(client.context.barrier.poll_enter(cx));
-            match self.next_retry(client) {
-                None => self.begin_round(client, &self.runner(client, running)),
-                Some(Retry::Exclusive) => return Poll::Ready(ExclusiveRetry),
-                Some(Retry::Together(count_max)) => {
-                    let runner = self.runner(client, running);
-                    // With no request to take along, the head may as well wait for its lock.
-                    let Some(jobs) = retry::jobs(client, &runner.executor, count_max) else { return Poll::Ready(ExclusiveRetry) };
-                    let unit = self.begin_unit(jobs, &runner, Manner::Retry);
-                    self.rounds.push(FuturesUnordered::from_iter([unit]));
-                }
+            if window.has_retries() {
+                self.take_over_retries(client);
+                return Poll::Ready(ExclusiveRetry);
             }
+            if self.rounds.is_empty() && self.jobs[0].job.is_exclusive(client.context.barrier.placement()) {
+                return Poll::Ready(ExclusiveRetry);
+            }
+            self.begin_round(client, &self.runner(client, running));
         }
     }
 
@@ -132,23 +124,30 @@ impl Schedule {
         self.has_changed && has_waiting && self.rounds.len() < rounds_max && self.turns.may_go_on() && window.is_settled()
     }
 
-    /// How the head of the window goes again, if that has to come before the next round.
-    fn next_retry(&mut self, client: &Client) -> Option<Retry> {
-        if client.window.has_retries() {
-            return Some(self.retry_steps.next(client.window.head()));
+    /// Makes jobs of the direct commands that have to go again behind the head of the window. They have often failed only for its sake.
+    ///
+    /// Direct requests go before all jobs. So this begins with the last one, and stops at the first that cannot be a job.
+    fn take_over_retries(&mut self, client: &Client) {
+        let Client { window, context, .. } = client;
+        // A large reply needs all the memory of its client.
+        if !Optimization::RepeatsTogether.is_allowed() || window.writer().flow.expected() > 0 || context.load.is_full() {
+            return;
         }
-        let is_at_head = self.rounds.is_empty();
-        let must_be_alone = self.jobs[0].job.is_exclusive(client.context.barrier.placement());
-        (is_at_head && must_be_alone).then_some(Retry::Exclusive)
-    }
-
-    /// Lets the session start new requests if the last retry is answered. Returns whether that is new.
-    pub(super) fn end_retries(&mut self, window: &Window) -> bool {
-        let have_ended = window.end_retries();
-        if have_ended {
-            self.retry_steps = RetrySteps::default();
+        let (map, executor) = (context.upstreams.map(), client.executor());
+        let job_count = self.jobs.len();
+        let mut end = window.next_ticket();
+        while let Some((ticket, pending)) = window.last_retry_before(end)
+            && let Ok(plan) = client.planner(&map).by_keys(pending)
+            && let Some(job) = Job::new(client, &executor, ticket, [plan].into(), None)
+        {
+            window.schedule_retry(ticket);
+            self.push(job);
+            end = ticket;
         }
-        have_ended
+        if self.jobs.len() > job_count {
+            self.jobs.sort_by_key(|entry| entry.job.ticket);
+            context.counts.count(Counter::WayRepeatedTogether);
+        }
     }
 
     pub(super) fn remove_job(&mut self, ticket: u64) {
@@ -225,15 +224,15 @@ impl Schedule {
     fn begin_round(&mut self, client: &Client, runner: &Rc<Runner>) {
         let round = FuturesUnordered::new();
         match self.next_round(client) {
-            Round::Held(group) => round.push(self.begin_jobs(&group, runner, Manner::Held)),
+            Round::Held(group) => round.push(self.begin_unit(&group, runner, Manner::Held)),
             Round::Continued(chain) => {
                 let kind = self.hand_over(&chain, &runner.executor);
-                round.push(self.begin_jobs(&chain, runner, Manner::Continued(kind)));
+                round.push(self.begin_unit(&chain, runner, Manner::Continued(kind)));
             }
             Round::Free(units) if units.is_empty() => self.has_changed = false,
             Round::Free(units) => {
                 for unit in &units {
-                    round.push(self.begin_jobs(unit, runner, Manner::Free));
+                    round.push(self.begin_unit(unit, runner, Manner::Free));
                 }
             }
         }
@@ -304,22 +303,16 @@ impl Schedule {
         candidates
     }
 
-    /// Begins a unit of the jobs with these `numbers`.
-    fn begin_jobs(&mut self, numbers: &[usize], runner: &Rc<Runner>, manner: Manner) -> LocalBoxFuture<'static, u64> {
-        let jobs = numbers.iter().map(|number| Rc::clone(&self.jobs[*number].job)).collect();
-        let unit = self.begin_unit(jobs, runner, manner);
-        for number in numbers {
-            self.jobs[*number].unit = Some(self.units_begun);
-        }
-        unit
-    }
-
-    /// The future that runs `jobs`, and resolves to the number of their unit.
-    fn begin_unit(&mut self, jobs: Vec<Rc<Job>>, runner: &Rc<Runner>, manner: Manner) -> LocalBoxFuture<'static, u64> {
+    /// The future that runs the jobs with these `numbers`, and resolves to the number of their unit.
+    fn begin_unit(&mut self, numbers: &[usize], runner: &Rc<Runner>, manner: Manner) -> LocalBoxFuture<'static, u64> {
         self.units_begun += 1;
         let number = self.units_begun;
-        for job in &jobs {
+        let mut jobs = Vec::with_capacity(numbers.len());
+        for index in numbers {
+            let Entry { job, unit } = &mut self.jobs[*index];
+            *unit = Some(number);
             job.stage.set(Stage::Running);
+            jobs.push(Rc::clone(job));
         }
         self.baton_place = jobs[jobs.len() - 1].profile.baton_place();
         let is_ordered = runner.executor.services.config.pipeline_order == PipelineOrder::All;
@@ -359,7 +352,6 @@ impl Runner {
     async fn run(&self, jobs: &[Rc<Job>], manner: Manner, turn: &Turn) {
         let begun = Instant::now();
         match manner {
-            Manner::Retry => return Box::pin(retry::run(&Unit::new(&self.executor, jobs, &self.claim))).await,
             Manner::Held => Box::pin(held::run(&self.executor, jobs, &self.claim, &self.contention, turn)).await,
             Manner::Continued(kind) => {
                 let unit = Unit::new(&self.executor, jobs, &self.claim);

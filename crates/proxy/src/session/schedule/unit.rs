@@ -12,12 +12,11 @@ use weft_metrics::Counter;
 use weft_redis::command::returns_data;
 use weft_redis::resp::is_error;
 use weft_routing::order::profile::UnitKind;
-use weft_routing::order::retry::Retry;
 use weft_shards::upstream::reply_room::{self, ReplyRoom as _};
 use weft_txn::chain::{self, ChainKind, Form};
 use weft_txn::{ExecError, Executed, single};
 
-use super::job::{Job, Replies};
+use super::job::{Job, Replies, Retry};
 use super::share::{READ_BYTES_MAX, Share};
 use crate::clients::budget::Claim;
 use crate::errors;
@@ -44,11 +43,6 @@ impl<'a> Unit<'a> {
     /// A unit that is never cancelled, and so has the memory of one that writes.
     pub(super) fn lasting(executor: &'a Executor, jobs: &'a [Rc<Job>], claim: &Rc<Claim>) -> Self {
         Self { executor, jobs, share: Share::new(claim, None), has_unmet: Cell::new(false) }
-    }
-
-    /// Whether a reply was too large for the unit's memory.
-    pub(super) fn has_lacked_room(&self) -> bool {
-        self.share.was_refused()
     }
 
     /// Runs `work` within the unit's memory. Reads that lack memory, or that a paused shard holds back, are left to run exclusively.
@@ -89,7 +83,7 @@ impl<'a> Unit<'a> {
 
     /// Whether its plain commands must not be one atomic step. One job's conditions would stop the others, and a common reply that is too
     /// large would lose the replies of writes.
-    pub(super) fn needs_chain(&self) -> bool {
+    fn needs_chain(&self) -> bool {
         let has_conditions = self.jobs.iter().any(|job| !job.conditions.is_empty());
         let writes = self.jobs.iter().any(|job| job.profile.writes);
         let mut commands = self.jobs.iter().flat_map(|job| job.commands());
@@ -97,7 +91,7 @@ impl<'a> Unit<'a> {
     }
 
     /// Runs plain commands of one participant, unless they would have to wait. Then they go on in smaller units.
-    pub(super) async fn try_once(&self) {
+    async fn try_once(&self) {
         let Executor { services, proto, .. } = self.executor;
         let commands = Vec::from_iter(self.jobs.iter().flat_map(|job| job.unconditional_commands()).cloned());
         match services
@@ -120,24 +114,6 @@ impl<'a> Unit<'a> {
                 }
             }
             Err(error) => self.fail(self.jobs, &error),
-        }
-    }
-
-    /// Sends plain commands of one participant as a chain, unless the first would have to wait.
-    pub(super) async fn try_chain(&self) {
-        let Executor { services, proto, .. } = self.executor;
-        let chained = self.links();
-        let links = Vec::from_iter(chained.iter().map(Chained::link));
-        let mut sent = &self.jobs[..links.len()];
-        match services.blocking.writing(&mut sent, async |_| Box::pin(chain::try_once(&services.engine.waits, &links, *proto)).await).await
-        {
-            Ok(results) => {
-                for (job, result) in sent.iter().zip(results) {
-                    job.conclude(result.map(Replies::from).map_err(ExecError::Unmet), services);
-                }
-            }
-            Err(error) if error.may_be_applied() => self.fail(sent, &error),
-            Err(_) => mark_exclusive(sent),
         }
     }
 
@@ -207,17 +183,11 @@ impl<'a> Unit<'a> {
         }
     }
 
-    /// The links of the first jobs, as many as fit in one chain.
-    pub(super) fn links(&self) -> Vec<Chained<'a>> {
-        let mut chained = Vec::from_iter(self.jobs.iter().map(|job| job.link_of(job.commands().cloned())));
-        chained.truncate(chain::reach(chained.iter().map(Chained::link)));
-        chained
-    }
-
     /// Sends one chain. The jobs that it does not reach wait again.
     pub(super) async fn chain(&self, kind: ChainKind) {
         let services = &self.executor.services;
-        let chained = self.links();
+        let mut chained = Vec::from_iter(self.jobs.iter().map(|job| job.link_of(job.commands().cloned())));
+        chained.truncate(chain::reach(chained.iter().map(Chained::link)));
         let mut sent = &self.jobs[..chained.len()];
         let Ran { results, messages, strayed } =
             match services.blocking.writing(&mut sent, async |_| self.executor.advance(&chained, kind, Form::Digest).await).await {

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use futures::future::{join, join_all};
 use tokio::sync::Notify;
 use tokio::time::{sleep_until, timeout};
-use weft_routing::order::retry::Retry;
 use weft_settings::threshold::Threshold;
 use weft_txn::hold::Hold;
 use weft_txn::hold::shared::{Claim, Unclaimed};
@@ -15,7 +14,7 @@ use weft_txn::hold::shared::{Claim, Unclaimed};
 use super::layout::{self, Layout, Portion};
 use crate::execute::Executor;
 use crate::session::schedule::contention::Contention;
-use crate::session::schedule::job::Job;
+use crate::session::schedule::job::{Job, Retry};
 
 /// The first jobs of a group, and their locks. Dropping this releases them.
 pub(super) struct Locks<'a> {
