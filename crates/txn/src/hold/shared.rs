@@ -206,6 +206,7 @@ impl Claim {
         let proto = self.hold.terms.proto;
         let encoded = Links::of(links.clone().map(|(_, commands)| commands), proto);
         let locks = links.clone().map(|(link, _)| (self.links[link].member, self.locks_of(link).into())).collect();
+        let are_sets = encoded.are_sets;
         let (answer, answered) = oneshot::channel();
         let run = Run { links: encoded, locks, releases, answer };
         if run.locks.is_empty() || run.values() > STEP_VALUES_MAX {
@@ -214,7 +215,7 @@ impl Claim {
         self.hold.due.borrow_mut().push(run);
         self.hold.work.notify_one();
         let mut replies = answered.await.unwrap_or(Err(ExecError::OutcomeUnknown))?;
-        for (replies, (_, commands)) in replies.iter_mut().zip(links) {
+        for (replies, (_, commands)) in replies.iter_mut().zip(links).filter(|_| !are_sets) {
             for (reply, command) in replies.iter_mut().flatten().zip(commands) {
                 shared_hold::restore(reply, command, proto);
             }

@@ -37,7 +37,7 @@ pub(crate) struct Links {
     /// For each link: where its fields are, and how many commands it has.
     each: Vec<(Range<usize>, usize)>,
     /// All commands are SETs without options, which join one MSET.
-    are_sets: bool,
+    pub(crate) are_sets: bool,
 }
 
 /// One of them.

@@ -18,7 +18,7 @@ pub(super) use weft_txn::hold::shared::Replies;
 use weft_txn::{Condition, ExecError};
 
 use super::load::Counted;
-use super::planned::{Planned, for_each_key};
+use super::planned::Planned;
 use crate::blocking::wake::{Effect, Writer};
 use crate::errors;
 use crate::execute::script::call::ScriptCall;
@@ -85,10 +85,8 @@ impl Job {
     ) -> Option<Rc<Self>> {
         let is_exec = conditions.is_some();
         let conditions = conditions.unwrap_or_default();
-        let mut key_count = conditions.len();
-        for_each_key(&plans, |_| key_count += 1);
         let bytes: usize = plans.iter().filter_map(Plan::request).map(|(_, request)| request.bytes().len()).sum();
-        if key_count > KEYS_MAX || bytes > BYTES_MAX {
+        if bytes > BYTES_MAX {
             return None;
         }
         let way = if is_exec { Way::of_transaction(&plans, conditions.iter().map(|condition| &condition.place)) } else { plans[0].way() };
@@ -97,6 +95,10 @@ impl Job {
             _ => None,
         };
         let profile = Planned { way, plans: &plans, conditions: &conditions, is_exec, call: call.as_deref() }.profile(executor)?;
+        let key_count = profile.used.len() + conditions.len();
+        if key_count > KEYS_MAX {
+            return None;
+        }
         let weight = bytes + (key_count + 1) * KEY_BYTES;
         Some(Rc::new(Self {
             pace_key: pace_key(&plans),

@@ -121,7 +121,7 @@ impl Planned<'_> {
 }
 
 /// Calls `visit` with each key of `plans`. Most plans are one command, whose keys are much cheaper to walk than those of any plan.
-pub(super) fn for_each_key(plans: &[Plan], mut visit: impl FnMut(&[u8])) {
+fn for_each_key(plans: &[Plan], mut visit: impl FnMut(&[u8])) {
     for plan in plans {
         if let Plan::OneShard(command) = plan {
             for name in command.key_names() {

@@ -1,5 +1,6 @@
 //! Keeps a client's unfinished jobs, and begins the next retry or round whenever one can.
 
+use std::cell::LazyCell;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
@@ -267,11 +268,11 @@ impl Schedule {
         };
         let is_busy = |profile: &Profile| context.contention.is_any_busy(&profile.keys, now);
         let mut busy = candidates.iter().filter(|candidate| !candidate.is_running && is_busy(candidate.profile));
-        let has_backlog = candidates.len() > BUSY_JOBS_MAX && busy.nth(BUSY_JOBS_MAX).is_some();
+        let has_backlog = LazyCell::new(move || busy.nth(BUSY_JOBS_MAX).is_some());
         policy.next(&candidates, |number| {
             let job = &self.jobs[number].job;
             let locks_anyway = matches!(job.profile.unit_kind, UnitKind::TwoPhase(_));
-            may_lock(&context.services, job) && (locks_anyway || has_backlog || !is_busy(&job.profile))
+            may_lock(&context.services, job) && (locks_anyway || !is_busy(&job.profile) || *has_backlog)
         })
     }
 
@@ -355,12 +356,12 @@ impl Runner {
             Manner::Held => Box::pin(held::run(&self.executor, jobs, &self.claim, &self.contention, turn)).await,
             Manner::Continued(kind) => {
                 let unit = Unit::new(&self.executor, jobs, &self.claim);
-                unit.supervise(Box::pin(unit.chain(kind))).await;
+                Box::pin(unit.supervise(unit.chain(kind))).await;
             }
             Manner::Free if !turn.take().await => return,
             Manner::Free => {
                 let unit = Unit::new(&self.executor, jobs, &self.claim);
-                unit.supervise(unit.run()).await;
+                Box::pin(unit.supervise(unit.run())).await;
                 if unit.has_unmet.get() {
                     Box::pin(held::run_met_conditions(&unit, &self.contention, turn)).await;
                 }

@@ -6,7 +6,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use futures::future::{join, join_all};
+use futures::future::{OptionFuture, join, join_all};
 use futures::{StreamExt as _, stream};
 use weft_metrics::Counter;
 use weft_settings::ways::Optimization;
@@ -40,14 +40,15 @@ impl Chains<'_> {
     }
 
     async fn run_site(&self, site: &Claimed<'_>) {
-        let Claimed { portions, claim } = site;
+        let portions = &site.portions;
         // The plain commands of a participant keep their order by going together.
-        let plain = portions.iter().filter(|portion| portion.component.is_none());
-        let unfit = plain.filter(|portion| !self.jobs[portion.job].conditions.is_empty() || !claim.can_run(&portion.commands));
+        let unfit = portions.iter().filter(|portion| portion.component.is_none() && !portion.is_plain);
         let unfit_places = Vec::from_iter(unfit.map(|portion| portion.place));
-        let is_shared = |link: &usize| portions[*link].component.is_none() && !unfit_places.contains(&portions[*link].place);
+        let is_shared = |link: &usize| portions[*link].is_plain && !unfit_places.contains(&portions[*link].place);
         let (shared, own): (Vec<_>, Vec<_>) = (0..portions.len()).partition(is_shared);
-        join(self.run_shared(site, shared), self.run_own(site, own)).await;
+        // The future is large, and most pipelines do without it.
+        let own = OptionFuture::from((!own.is_empty()).then(|| Box::pin(self.run_own(site, own))));
+        join(self.run_shared(site, shared), own).await;
     }
 
     /// Runs `links` in the script that all clients share.
@@ -68,7 +69,7 @@ impl Chains<'_> {
         let mut rest = &left_out[..];
         let mut count = 1;
         while let Some(next) = rest.split_off(..count.min(rest.len())).filter(|next| !next.is_empty()) {
-            self.run_own(site, next.to_vec()).await;
+            Box::pin(self.run_own(site, next.to_vec())).await;
             count = self.results.fitting_count().min(GROWTH * count);
         }
     }

@@ -28,6 +28,8 @@ pub(super) struct Portion<'a> {
     /// The first job that common keys connect it with, if any of those is a script. A script that fails ends its chain, so each such
     /// component has its own.
     pub(super) component: Option<usize>,
+    /// The script that all clients share can run it.
+    pub(super) is_plain: bool,
     /// It is not in flight, and will not be sent.
     pub(super) has_ended: Cell<bool>,
 }
@@ -51,7 +53,8 @@ impl<'a> Layout<'a> {
             }
             let component = root_if(Contents::SCRIPT);
             let mut push = |place, commands, positions| {
-                layout.portions.push(Portion { job: number, place, commands, positions, component, has_ended: Cell::new(false) });
+                let is_plain = component.is_none() && job.conditions.is_empty();
+                layout.portions.push(Portion { job: number, place, commands, positions, component, is_plain, has_ended: Cell::new(false) });
             };
             if let Some(place) = job.profile.unit_kind.place() {
                 push(place, job.sent_commands(), None);

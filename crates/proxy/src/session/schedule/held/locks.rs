@@ -87,15 +87,16 @@ fn claim<'a>(
     let services = &executor.services;
     let map = services.upstreams.map();
     let portion_count = portions.len();
-    for portion in portions {
+    for mut portion in portions {
         let place = portion.place.followed(&map);
         let index = sites.iter().position(|site| site.claim.site() == place.site()).unwrap_or(sites.len());
         if index == sites.len() {
             let claim = services.engine.shared_holds.claim(place, executor.proto).ok_or((portion.job, Unclaimed::NoRoom))?;
-            sites.push(Claimed { portions: Vec::with_capacity(portion_count.div_ceil(index + 2)), claim });
+            sites.push(Claimed { portions: Vec::with_capacity(portion_count.div_ceil(2)), claim });
         }
         let site = &mut sites[index];
         site.claim.add(&map, place, &portion.commands, &jobs[portion.job].conditions).map_err(|reason| (portion.job, reason))?;
+        portion.is_plain &= site.claim.can_run(&portion.commands);
         site.portions.push(portion);
     }
     Ok(())

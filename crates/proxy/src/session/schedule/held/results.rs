@@ -6,9 +6,11 @@
 use std::cell::{Cell, RefCell};
 use std::mem::take;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::Notify;
+use tokio::time::timeout;
 use weft_copies::notes::Message;
 use weft_txn::{ExecError, combine_writes};
 
@@ -34,6 +36,7 @@ pub(super) struct Results<'a> {
     /// The locks are gone, so a message could now arrive after a later write was seen.
     is_late_for_messages: Cell<bool>,
     changed: Notify,
+    closed: Notify,
     answered: Notify,
 }
 
@@ -46,6 +49,7 @@ struct Gathered {
     missing: usize,
     error: Option<ExecError>,
     messages: Vec<Message>,
+    writes: bool,
     may_have_written: bool,
     /// It is a write whose parts run independently.
     is_split_write: bool,
@@ -67,7 +71,7 @@ impl<'a> Results<'a> {
         let mut gathered = Vec::with_capacity(jobs.len());
         for job in jobs {
             let missing = job.commands().count();
-            gathered.push(Gathered { count: missing, missing, ..Gathered::default() });
+            gathered.push(Gathered { count: missing, missing, writes: job.profile.writes, ..Gathered::default() });
         }
         Self {
             jobs,
@@ -79,6 +83,7 @@ impl<'a> Results<'a> {
             is_closed: Cell::new(false),
             is_late_for_messages: Cell::new(false),
             changed: Notify::new(),
+            closed: Notify::new(),
             answered: Notify::new(),
         }
     }
@@ -107,8 +112,8 @@ impl<'a> Results<'a> {
 
     /// Notes the `result` of the commands of `job` at these `positions`, or of all.
     pub(super) fn note(&self, job: usize, positions: Option<&[usize]>, result: Result<Replies, ExecError>) {
-        let writes = self.jobs[job].profile.writes;
         let gathered = &mut self.gathered.borrow_mut()[job];
+        let writes = gathered.writes;
         let count = positions.map_or(gathered.count, <[usize]>::len);
         gathered.is_split_write = writes && count < gathered.count;
         gathered.missing -= count;
@@ -149,17 +154,21 @@ impl<'a> Results<'a> {
         }
         self.is_closed.set(true);
         self.changed.notify_one();
+        self.closed.notify_one();
     }
 
-    /// Publishes the messages of each job and answers it, as soon as all before it are answered. Ends after [`close`](Self::close).
+    /// Publishes the messages of each job and answers it, when all before it are answered. Ends after [`close`](Self::close).
     pub(super) async fn answer_in_order(&self, executor: &Executor, share: &Share) {
         let mut next = 0;
         let mut is_last_turn = false;
         while !is_last_turn {
             self.changed.notified().await;
-            is_last_turn = self.is_closed.get();
+            // The other shards usually answer within a moment, and one write to the client costs much less than one for each.
+            is_last_turn = self.is_closed.get() || timeout(GATHERING_MAX, self.closed.notified()).await.is_ok();
             let mut complete = self.take_complete(next);
-            self.publish(executor, next, &mut complete).await;
+            if complete.iter().any(|gathered| gathered.count == 0 || !gathered.messages.is_empty()) {
+                Box::pin(self.publish(executor, next, &mut complete)).await;
+            }
             for gathered in complete {
                 let bytes = if gathered.count == 0 { 0 } else { gathered.replies.iter().map(Bytes::len).sum() };
                 self.early_bytes.update(|early| early - bytes);
@@ -198,7 +207,7 @@ impl<'a> Results<'a> {
             let results = if self.is_late_for_messages.get() {
                 vec![Err(ExecError::LockWait); run.len()]
             } else {
-                Box::pin(executor.services.pubsub.publish(&requests, executor.proto)).await
+                executor.services.pubsub.publish(&requests, executor.proto).await
             };
             for (at, result) in run.iter().zip(results) {
                 match result {
@@ -215,3 +224,6 @@ impl<'a> Results<'a> {
         unanswered[..count].iter_mut().map(take).collect()
     }
 }
+
+/// How long the replies of one shard wait for those of the others.
+const GATHERING_MAX: Duration = Duration::from_millis(1);
