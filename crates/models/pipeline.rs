@@ -404,7 +404,7 @@ fn profile(class: Class, unit_kind: UnitKind, key: usize) -> Profile {
         writes: class != Class::Read,
         is_script: class == Class::Atomic && unit_kind.place().is_some(),
         publishes: class == Class::Message,
-        ..Profile::of_messages()
+        ..Profile::plain(unit_kind, true)
     }
 }
 

@@ -1,7 +1,6 @@
-//! Finds the units of the earlier requests that a request must follow, in a time that does not depend on their number (pure).
+//! Finds the units that a request must follow with `pipeline_order: none`, in a time that does not depend on their number (pure).
 
 use foldhash::HashMap;
-use weft_settings::config::PipelineOrder;
 
 use super::profile::Profile;
 
@@ -27,24 +26,16 @@ impl Predecessors {
 }
 
 /// The requests so far, by each reason for which a later one may have to follow them.
+#[derive(Default)]
 pub(super) struct EarlierRequests {
-    order: PipelineOrder,
-    all: Predecessors,
     publishers: Predecessors,
     by_key: HashMap<u64, Predecessors>,
 }
 
 impl EarlierRequests {
-    pub(super) fn new(order: PipelineOrder) -> Self {
-        Self { order, all: Predecessors::None, publishers: Predecessors::None, by_key: HashMap::default() }
-    }
-
     /// Adds a request, with its `unit` if it can begin now.
     pub(super) fn add(&mut self, profile: &Profile, unit: Option<usize>) {
         let position = unit.map_or(Predecessors::Elsewhere, Predecessors::InUnit);
-        if self.order == PipelineOrder::All {
-            return self.all.add(position);
-        }
         if profile.publishes {
             self.publishers.add(position);
         }
@@ -55,9 +46,6 @@ impl EarlierRequests {
 
     /// Where the requests are that must take effect before `later`.
     pub(super) fn predecessors(&self, later: &Profile) -> Predecessors {
-        if self.order == PipelineOrder::All {
-            return self.all;
-        }
         let mut found = Predecessors::None;
         if later.publishes {
             found.add(self.publishers);

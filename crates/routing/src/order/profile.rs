@@ -88,19 +88,20 @@ pub(super) enum Demand {
 }
 
 impl Profile {
-    /// The profile of messages.
-    pub fn of_messages() -> Self {
+    /// The profile of a plain command or a message, before its keys are added.
+    #[inline]
+    pub fn plain(unit_kind: UnitKind, writes: bool) -> Self {
         Self {
             is_plain: true,
-            unit_kind: UnitKind::Message,
+            unit_kind,
             keys: SmallVec::new(),
             used: SmallVec::new(),
             checked: Vec::new(),
-            writes: true,
+            writes,
             is_script: false,
             reads_clock: false,
             script_on_copies: None,
-            publishes: true,
+            publishes: unit_kind == UnitKind::Message,
             is_confined: true,
         }
     }

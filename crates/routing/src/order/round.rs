@@ -83,15 +83,16 @@ impl RoundPolicy {
             return Round::Free(units);
         }
         let group = self.group(requests, may_lock);
-        if self.has_many_rounds(&group) { Round::Held(numbers(&group)) } else { Round::Free(units) }
+        let free = (0..FREE_ROUNDS_MAX).fold(0, |free, _| free + self.first_unit(&group[free..]).len());
+        if free < group.len() { Round::Held(numbers(group)) } else { Round::Free(units) }
     }
 
     /// The next unit of the `waiting` requests, if all of it can follow the last round by a baton.
     fn continued(self, waiting: &[Waiting<'_>]) -> Option<Vec<usize>> {
         let place = self.baton_place.filter(|_| self.order == PipelineOrder::All)?;
-        let first = &waiting[..waiting.len().min(CONTINUED_MAX)];
-        let unit = self.units(first).pop()?;
-        first[..unit.len()].iter().all(|request| request.profile.baton_place() == Some(place)).then_some(unit)
+        let unit = self.first_unit(&waiting[..waiting.len().min(CONTINUED_MAX)]);
+        let may_follow = !unit.is_empty() && unit.iter().all(|request| request.profile.baton_place() == Some(place));
+        may_follow.then(|| numbers(unit))
     }
 
     /// The round of the first `waiting` requests, if it can begin while the `running` ones are under way. It is sent when those are fixed.
@@ -121,14 +122,14 @@ impl RoundPolicy {
         }
         let group = self.group(waiting, may_lock);
         if !group.is_empty() {
-            return Some(Round::Held(numbers(&group)));
+            return Some(Round::Held(numbers(group)));
         }
         matches!(first.unit_kind, UnitKind::Chained(_)).then(|| Round::Free(self.units(waiting)))
     }
 
     /// As many of the first `requests` as can be a held group.
-    fn group<'a>(self, requests: &[Waiting<'a>], may_lock: impl Fn(usize) -> bool) -> Vec<Waiting<'a>> {
-        let mut group: Vec<Waiting<'a>> = Vec::with_capacity(requests.len());
+    fn group<'a>(self, requests: &'a [Waiting<'a>], may_lock: impl Fn(usize) -> bool) -> &'a [Waiting<'a>] {
+        let mut group = &requests[..0];
         let minds_common_keys = |profile: &Profile| profile.reads_clock || matches!(profile.unit_kind, UnitKind::TwoPhase(_));
         let needs_components = requests.iter().any(|request| minds_common_keys(request.profile));
         let mut components = needs_components.then(|| Components::with_capacity(requests.len()));
@@ -149,17 +150,16 @@ impl RoundPolicy {
             let delays_first =
                 profile.demand() == Demand::Commit && group.first().is_some_and(|first| first.profile.demand() < Demand::Commit);
             let contents = components.as_mut().map_or(Contents::empty(), |all| all.add(profile));
-            if passes_message || delays_first || depends_on_any(profile, &group) || !can_run_held(profile, contents) {
+            if passes_message || delays_first || depends_on_any(profile, group) || !can_run_held(profile, contents) {
                 break;
             }
-            group.push(*request);
+            group = &requests[..=group.len()];
             if profile.publishes {
                 last_publisher = Some(profile);
             }
         }
         // Nothing has to stay locked for the last messages.
-        while group.pop_if(|last| last.profile.is_message()).is_some() {}
-        group
+        without_last(group, |last| last.is_message())
     }
 
     /// Whether `profile` has a message that no other request may run beside.
@@ -167,21 +167,19 @@ impl RoundPolicy {
         profile.publishes && (!self.may_defer_messages || self.notifies_writes)
     }
 
-    /// Whether the requests of `group` would take more rounds as units than locks take round trips.
-    fn has_many_rounds(self, group: &[Waiting<'_>]) -> bool {
-        let mut rest = group.to_vec();
-        for _ in 0..FREE_ROUNDS_MAX {
-            let mut round = self.units(&rest).concat();
-            round.sort_unstable();
-            rest.retain(|request| round.binary_search(&request.number).is_err());
-        }
-        !rest.is_empty()
+    /// As many of the first `requests` as can be one unit.
+    fn first_unit<'a>(self, requests: &'a [Waiting<'a>]) -> &'a [Waiting<'a>] {
+        let ends_unit = |at: &usize| requests[*at].is_running || !self.may_join(&requests[*at], &requests[..*at]);
+        trimmed(&requests[..(1..requests.len()).find(ends_unit).unwrap_or(requests.len())])
     }
 
     /// The units that can begin now. A request can if all that it must follow is in its own unit.
     fn units(self, requests: &[Waiting<'_>]) -> Vec<Vec<usize>> {
+        if self.order == PipelineOrder::All {
+            return requests.first().map_or_else(Vec::new, |_| vec![numbers(self.first_unit(requests))]);
+        }
         let mut units: Vec<Vec<Waiting<'_>>> = Vec::new();
-        let mut earlier = EarlierRequests::new(self.order);
+        let mut earlier = EarlierRequests::default();
         for request in requests {
             let new = units.len();
             let chosen = match earlier.predecessors(request.profile) {
@@ -196,16 +194,11 @@ impl RoundPolicy {
             match chosen {
                 Some(index) if index == new => units.push(vec![*request]),
                 Some(index) => units[index].push(*request),
-                None if self.order == PipelineOrder::All => break,
                 None => {}
             }
             earlier.add(request.profile, chosen);
         }
-        for unit in units.iter_mut().filter(|unit| unit[0].profile.unit_kind == UnitKind::Copies) {
-            // Scripts of one participant cost less in place, so they stay only between scripts that need copies.
-            unit.truncate(unit.len() - trailing_in_place(unit));
-        }
-        units.iter().map(|unit| numbers(unit)).collect()
+        units.iter().map(|unit| numbers(trimmed(unit))).collect()
     }
 
     fn may_join(self, request: &Waiting<'_>, unit: &[Waiting<'_>]) -> bool {
@@ -256,12 +249,18 @@ fn may_join_copies(profile: &Profile, unit: &[Waiting<'_>]) -> bool {
         return false;
     }
     let shares_key = |other: &Waiting<'_>| other.profile.keys.iter().any(|key| profile.keys.contains(key));
-    trailing_in_place(unit) < IN_PLACE_RUN_MAX && unit.iter().any(shares_key)
+    unit.len() - trimmed(unit).len() < IN_PLACE_RUN_MAX && unit.iter().any(shares_key)
 }
 
-/// How many scripts of one participant stand at the end of a `unit` of scripts on copies.
-fn trailing_in_place(unit: &[Waiting<'_>]) -> usize {
-    unit.iter().rev().take_while(|request| request.profile.unit_kind != UnitKind::Copies).count()
+/// Scripts of one participant cost less in place, so a `unit` of scripts on copies does not end with them.
+fn trimmed<'a>(unit: &'a [Waiting<'a>]) -> &'a [Waiting<'a>] {
+    let is_on_copies = unit.first().is_some_and(|first| first.profile.unit_kind == UnitKind::Copies);
+    without_last(unit, |last| is_on_copies && last.unit_kind != UnitKind::Copies)
+}
+
+/// `requests` without those at their end for which `is_dropped` holds.
+fn without_last<'a>(requests: &'a [Waiting<'a>], is_dropped: impl Fn(&Profile) -> bool) -> &'a [Waiting<'a>] {
+    &requests[..requests.iter().rposition(|request| !is_dropped(request.profile)).map_or(0, |last| last + 1)]
 }
 
 fn depends_on_any(profile: &Profile, earlier: &[Waiting<'_>]) -> bool {

@@ -47,9 +47,9 @@ pub struct SharedHolds {
 pub struct Claim {
     hold: Rc<SharedHold>,
     number: u32,
-    links: Vec<ClaimedLink>,
+    links: SmallVec<ClaimedLink, LINKS_USUAL>,
     /// The index of a lock for each time that a link needs it.
-    uses: Vec<usize>,
+    uses: SmallVec<usize, LINKS_USUAL>,
 }
 
 struct ClaimedLink {
@@ -80,7 +80,7 @@ impl SharedHolds {
         let hold = self.open_hold(place, proto)?;
         let number = hold.claims.replace(hold.claims.get() + 1);
         hold.live_claims.update(|count| count + 1);
-        Some(Claim { hold, number, links: Vec::with_capacity(LINKS_USUAL), uses: Vec::with_capacity(LINKS_USUAL) })
+        Some(Claim { hold, number, links: SmallVec::new(), uses: SmallVec::new() })
     }
 
     fn open_hold(self: &Rc<Self>, place: Place, proto: Proto) -> Option<Rc<SharedHold>> {

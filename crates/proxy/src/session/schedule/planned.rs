@@ -1,9 +1,9 @@
 //! Derives from the plans of a request with which other requests it may share a round trip, and which ones it has to follow.
 
 use std::hash::BuildHasher as _;
+use std::iter::once;
 
 use foldhash::fast::FixedState;
-use smallvec::SmallVec;
 use weft_redis::command::Handling;
 use weft_redis::resp::is_error;
 use weft_routing::order::profile::{Profile, UnitKind};
@@ -31,56 +31,57 @@ pub(super) struct Planned<'a> {
 impl Planned<'_> {
     /// `None` if the request has to run exclusively.
     pub(super) fn profile(&self, executor: &Executor) -> Option<Profile> {
-        if !self.is_exec && self.plans[0].message().is_some() {
-            return Some(Profile::of_messages());
-        }
-        let on_copies = if self.is_exec || self.call.is_some() { None } else { executor.groupable_call(&self.plans[0]) };
-        let unit_kind = if on_copies.is_some() { UnitKind::Copies } else { self.unit_kind(executor)? };
+        let mut profile = match self.plans {
+            [Plan::OneShard(command)] if !self.is_exec && !command.is_script() => {
+                let is_fit = can_be_scheduled(&self.plans[0]) && !executor.services.blocking.serves(command);
+                let fits_chain = chain::can_carry(once(command), &[], executor.proto);
+                let unit_kind = if fits_chain { UnitKind::Chained(command.place) } else { UnitKind::Native(command.place) };
+                Profile::plain(is_fit.then_some(unit_kind)?, command.writes())
+            }
+            [plan] if !self.is_exec && plan.message().is_some() => return Some(Profile::plain(UnitKind::Message, true)),
+            _ => self.profile_of_atomic(executor)?,
+        };
         let map = executor.services.upstreams.map();
-        let mut keys = SmallVec::<u64, 4>::new();
-        let mut used = SmallVec::new();
         for_each_key(self.plans, |name| {
             let group = map.affinity().group(name);
             let key = name_id(group.unwrap_or(name));
-            keys.push(key);
-            used.push(if self.call.is_some() || group.is_none() { key } else { name_id(name) });
+            profile.keys.push(key);
+            profile.used.push(if self.call.is_some() || group.is_none() { key } else { name_id(name) });
         });
+        profile.keys.dedup();
+        Some(profile)
+    }
+
+    /// The profile of a script, an EXEC or a command across participants, without the keys that its plans name.
+    #[inline(never)]
+    fn profile_of_atomic(&self, executor: &Executor) -> Option<Profile> {
+        let on_copies = if self.is_exec || self.call.is_some() { None } else { executor.groupable_call(&self.plans[0]) };
+        let unit_kind = if on_copies.is_some() { UnitKind::Copies } else { self.unit_kind(executor)? };
+        let mut profile = Profile { is_plain: false, ..Profile::plain(unit_kind, self.plans.iter().any(Plan::writes)) };
+        let map = executor.services.upstreams.map();
         if let Some(command) = &on_copies {
-            keys.extend(command.hidden_key_names().map(|name| key_id(&map, name)));
+            profile.keys.extend(command.hidden_key_names().map(|name| key_id(&map, name)));
         }
         let unchained = if matches!(unit_kind, UnitKind::Copies | UnitKind::Solo) { call_plans(executor, self.plans)? } else { Vec::new() };
-        let mut publishes = false;
         for plan in self.call.map(|call| &call.plan).into_iter().chain(&unchained) {
-            keys.extend(plan.computed_keys.iter().map(|name| key_id(&map, &name.text)));
-            publishes |= plan.publishes;
+            profile.keys.extend(plan.computed_keys.iter().map(|name| key_id(&map, &name.text)));
+            profile.publishes |= plan.publishes;
         }
-        let mut checked = Vec::new();
         for condition in self.conditions {
             let key = key_id(&map, &condition.key);
-            keys.push(key);
-            checked.extend([name_id(&condition.key), key]);
+            profile.keys.push(key);
+            profile.checked.extend([name_id(&condition.key), key]);
         }
-        keys.dedup();
-        let writes = match self.call {
-            Some(call) => call.link.writes(),
-            None => self.plans.iter().any(Plan::writes),
-        };
-        let is_plain = !self.is_exec && matches!(self.plans, [Plan::OneShard(command)] if !command.is_script());
-        let may_run_on_copies = on_copies.is_some() || self.call.is_some_and(|call| call.may_join_group(&executor.services));
-        let script_on_copies = if may_run_on_copies { self.plans[0].request().map(|(_, call)| name_id(call.arg(1))) } else { None };
-        Some(Profile {
-            is_plain,
-            unit_kind,
-            used,
-            checked,
-            keys,
-            writes,
-            is_script: self.call.is_some(),
-            reads_clock: self.call.is_some_and(|call| call.link.reads_clock()),
-            script_on_copies,
-            publishes,
-            is_confined: self.call.is_none_or(|call| call.plan.is_confined),
-        })
+        if let Some(call) = self.call {
+            profile.is_script = true;
+            profile.writes = call.link.writes();
+            profile.reads_clock = call.link.reads_clock();
+            profile.is_confined = call.plan.is_confined;
+        }
+        if on_copies.is_some() || self.call.is_some_and(|call| call.may_join_group(&executor.services)) {
+            profile.script_on_copies = self.plans[0].request().map(|(_, call)| name_id(call.arg(1)));
+        }
+        Some(profile)
     }
 
     fn unit_kind(&self, executor: &Executor) -> Option<UnitKind> {

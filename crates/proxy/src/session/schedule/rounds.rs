@@ -78,6 +78,7 @@ impl Schedule {
         self.weight += job.weight;
         self.has_atomic |= !job.profile.is_plain;
         self.has_changed = true;
+        self.jobs.reserve(JOBS_USUAL.saturating_sub(self.jobs.len()));
         self.jobs.push(Entry { job, unit: None });
     }
 
@@ -389,6 +390,8 @@ fn may_lock(services: &Services, job: &Job) -> bool {
 /// How many jobs a round is chosen from. That also limits the locks of a connection, and the time for which it keeps the worker and the shards.
 const JOBS_MAX: usize = 192;
 const KEYS_MAX: usize = 1024;
+
+const JOBS_USUAL: usize = 16;
 
 /// The memory of a round's futures and requests, beside that of its jobs.
 const ROUND_BYTES: usize = 16 * 1024;

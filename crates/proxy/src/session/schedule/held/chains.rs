@@ -8,6 +8,7 @@ use std::rc::Rc;
 
 use futures::future::{OptionFuture, join, join_all};
 use futures::{StreamExt as _, stream};
+use smallvec::SmallVec;
 use weft_metrics::Counter;
 use weft_settings::ways::Optimization;
 use weft_shards::upstream::reply_room::ReplyRoom as _;
@@ -32,6 +33,8 @@ pub(super) struct Chains<'a> {
     pub(super) releases: Cell<bool>,
 }
 
+type Links = SmallVec<usize, 12>;
+
 impl Chains<'_> {
     pub(super) async fn run(&self, sites: &[Claimed<'_>]) {
         let commands: usize = sites.iter().flat_map(|site| &site.portions).map(|portion| portion.commands.len()).sum();
@@ -45,14 +48,14 @@ impl Chains<'_> {
         let unfit = portions.iter().filter(|portion| portion.component.is_none() && !portion.is_plain);
         let unfit_places = Vec::from_iter(unfit.map(|portion| portion.place));
         let is_shared = |link: &usize| portions[*link].is_plain && !unfit_places.contains(&portions[*link].place);
-        let (shared, own): (Vec<_>, Vec<_>) = (0..portions.len()).partition(is_shared);
+        let (shared, own): (Links, Links) = (0..portions.len()).partition(is_shared);
         // The future is large, and most pipelines do without it.
         let own = OptionFuture::from((!own.is_empty()).then(|| Box::pin(self.run_own(site, own))));
         join(self.run_shared(site, shared), own).await;
     }
 
     /// Runs `links` in the script that all clients share.
-    async fn run_shared(&self, site: &Claimed<'_>, links: Vec<usize>) {
+    async fn run_shared(&self, site: &Claimed<'_>, links: Links) {
         let commands = links.iter().map(|link| (*link, &site.portions[*link].commands[..]));
         let replies = match site.claim.run(commands, self.releases.get()).await {
             Ok(replies) => replies,
@@ -69,13 +72,13 @@ impl Chains<'_> {
         let mut rest = &left_out[..];
         let mut count = 1;
         while let Some(next) = rest.split_off(..count.min(rest.len())).filter(|next| !next.is_empty()) {
-            Box::pin(self.run_own(site, next.to_vec())).await;
+            Box::pin(self.run_own(site, next.into())).await;
             count = self.results.fitting_count().min(GROWTH * count);
         }
     }
 
     /// Runs `links` in requests of this client alone.
-    async fn run_own(&self, site: &Claimed<'_>, mut links: Vec<usize>) {
+    async fn run_own(&self, site: &Claimed<'_>, mut links: Links) {
         let name = |link: &usize| (site.portions[*link].place, site.portions[*link].component);
         links.sort_by_key(name);
         let may_share = Optimization::Chains.is_allowed() && Optimization::SharedHolds.is_allowed();
