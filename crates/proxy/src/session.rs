@@ -197,7 +197,6 @@ impl Session {
         if polled.is_pending()
             && let Poll::Ready(ExclusiveRetry) = self.scheduler.poll(&mut self.client, cx)
         {
-            self.scheduler.begin_exclusive(&self.client);
             self.direct.note_retry();
             polled = Poll::Ready(Event::Retry);
         }

@@ -109,18 +109,13 @@ impl Scheduler {
             client.note_if_left_during_wait();
         }
         let polled = self.schedule.get_or_insert_default().poll(client, cx);
-        self.drop_finished_schedule(client);
+        if polled.is_pending() {
+            self.drop_finished_schedule(client);
+        }
         polled
     }
 
-    /// Drops the job of the request at the head of the window, if it has one, because that request is about to run exclusively.
-    pub(super) fn begin_exclusive(&mut self, client: &Client) {
-        if let Some(schedule) = &mut self.schedule {
-            schedule.remove_job(client.window.head());
-        }
-    }
-
-    /// Notes that this request is answered.
+    /// Notes that the request of an [`ExclusiveRetry`] is answered.
     pub(super) fn end_exclusive(&mut self, client: &Client) {
         client.window.end_retries();
         self.drop_finished_schedule(client);
@@ -147,10 +142,7 @@ impl Scheduler {
     }
 
     fn drop_finished_schedule(&mut self, client: &Client) {
-        let has_jobs = self.schedule.as_ref().is_some_and(|schedule| schedule.len() > 0);
-        if !has_jobs && !self.is_running() && !client.window.has_retries() {
-            self.schedule = None;
-        }
+        self.schedule.take_if(|schedule| schedule.len() == 0 && !client.window.has_retries());
     }
 }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use weft_metrics::Counter;
 use weft_redis::command::{Flags, Handling, returns_data};
-use weft_redis::resp::{Proto, ReplyWriter};
+use weft_redis::resp::Proto;
 use weft_routing::order::profile::{Profile, UnitKind};
 use weft_routing::plan::{Plan, Way};
 use weft_routing::route::{self, Place, Routed};
@@ -26,7 +26,7 @@ use crate::execute::script::chain::Chained;
 use crate::execute::{Executor, Services};
 use crate::session::client::Client;
 use crate::session::pace::{Kind, Sample};
-use crate::window::Window;
+use crate::window::{Window, written};
 
 /// A command, or the commands of an EXEC.
 pub(super) struct Job {
@@ -41,7 +41,8 @@ pub(super) struct Job {
     pub(super) pace_key: Option<Kind>,
     /// Set after a try that has failed.
     retry: Cell<Option<Retry>>,
-    pub(super) stage: Cell<Stage>,
+    /// The size of its reply, once it has one. If its round ends before that, it has applied nothing, and waits again.
+    reply_bytes: Cell<Option<usize>>,
     /// The [placement](weft_routing::slot_map::Moves::placement) by which it was routed.
     placement: u64,
     /// The memory that it needs while it runs.
@@ -51,17 +52,6 @@ pub(super) struct Job {
     pub(super) ticket: u64,
     pub(super) window: Rc<Window>,
     proto: Proto,
-}
-
-/// How far a job is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stage {
-    Waiting,
-    /// A round has it. If that ends without it, nothing was applied, and it waits again.
-    Running,
-    Answered {
-        reply_bytes: usize,
-    },
 }
 
 /// How a job goes again after it has met a lock, a redirect or a lack of memory, and has applied nothing.
@@ -109,7 +99,7 @@ impl Job {
             call,
             profile,
             retry: Cell::new(None),
-            stage: Cell::new(Stage::Waiting),
+            reply_bytes: Cell::new(None),
             placement: client.context.barrier.placement(),
             weight,
             _counted: client.context.load.count(weight),
@@ -137,9 +127,9 @@ impl Job {
         self.retry.get() == Some(Retry::Exclusive) || self.placement != placement
     }
 
-    /// Whether a round has it, and may still answer it.
+    /// Whether its round may still answer it.
     pub(super) fn is_running(&self) -> bool {
-        self.stage.get() == Stage::Running && self.retry.get() != Some(Retry::Exclusive)
+        !self.is_answered() && self.retry.get() != Some(Retry::Exclusive)
     }
 
     /// Whether a snapshot can answer it.
@@ -165,13 +155,12 @@ impl Job {
     }
 
     pub(super) fn is_answered(&self) -> bool {
-        matches!(self.stage.get(), Stage::Answered { .. })
+        self.reply_bytes.get().is_some()
     }
 
     /// What the pace can learn from it.
     pub(super) fn sample(&self) -> Option<Sample> {
-        let Stage::Answered { reply_bytes } = self.stage.get() else { return None };
-        Some(Sample { kind: self.pace_key?, reply_bytes })
+        Some(Sample { kind: self.pace_key?, reply_bytes: self.reply_bytes.get()? })
     }
 
     /// Its commands for participants.
@@ -203,7 +192,7 @@ impl Job {
     pub(super) fn answer(&self, replies: &mut impl Iterator<Item = Bytes>) {
         let mut pieces = Vec::with_capacity(self.plans.len() + 1);
         if self.is_exec {
-            pieces.push(self.written(|reply| reply.array(self.plans.len())));
+            pieces.push(written(self.proto, |reply| reply.array(self.plans.len())));
         }
         for plan in &self.plans {
             match plan {
@@ -237,22 +226,16 @@ impl Job {
     pub(super) fn fail(&self, error: &ExecError, upstreams: &Upstreams) {
         let write = if self.is_exec { errors::transaction } else { errors::exec };
         let error = errors::of_plans(error.clone(), &self.plans);
-        self.finish(&[self.written(|reply| write(reply, &error, upstreams))]);
+        self.finish(&[written(self.proto, |reply| write(reply, &error, upstreams))]);
     }
 
     fn finish(&self, pieces: &[Bytes]) {
         assert!(self.is_running(), "a job is answered once, by the round that has it");
-        self.stage.set(Stage::Answered { reply_bytes: pieces.iter().map(Bytes::len).sum() });
+        self.reply_bytes.set(Some(pieces.iter().map(Bytes::len).sum()));
         if let Some(name) = self.cross_shard_name() {
             self.window.count_cross_shard(name);
         }
         self.window.answer(self.ticket, pieces);
-    }
-
-    fn written(&self, write: impl FnOnce(&mut ReplyWriter<'_>)) -> Bytes {
-        let mut out = Vec::new();
-        write(&mut ReplyWriter::new(&mut out, self.proto));
-        out.into()
     }
 }
 

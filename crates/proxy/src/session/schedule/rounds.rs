@@ -21,7 +21,7 @@ use weft_txn::with_lock_time;
 
 use super::contention::Contention;
 use super::held;
-use super::job::{Job, Stage};
+use super::job::Job;
 use super::load::Counted;
 use super::turn::{Turn, Turns};
 use super::unit::Unit;
@@ -54,7 +54,7 @@ pub(super) struct Schedule {
 }
 
 /// The head of the window has to be tried again exclusively, which only the session can do. It tells the scheduler when it
-/// [begins](super::Scheduler::begin_exclusive) and [ends](super::Scheduler::end_exclusive) that.
+/// [ends](super::Scheduler::end_exclusive) that.
 pub(in crate::session) struct ExclusiveRetry;
 
 struct Entry {
@@ -64,6 +64,7 @@ struct Entry {
 }
 
 /// How the jobs of a unit run.
+#[derive(Clone, Copy)]
 enum Manner {
     /// They keep their order by being sent together.
     Free,
@@ -109,6 +110,7 @@ impl Schedule {
                 return Poll::Ready(ExclusiveRetry);
             }
             if self.rounds.is_empty() && self.jobs[0].job.is_exclusive(client.context.barrier.placement()) {
+                self.remove(|entry| entry.job.ticket == window.head());
                 return Poll::Ready(ExclusiveRetry);
             }
             self.begin_round(client, &self.runner(client, running));
@@ -152,10 +154,6 @@ impl Schedule {
         }
     }
 
-    pub(super) fn remove_job(&mut self, ticket: u64) {
-        self.remove(|entry| entry.job.ticket == ticket);
-    }
-
     fn remove(&mut self, is_over: impl FnMut(&mut Entry) -> bool) {
         for entry in self.jobs.extract_if(.., is_over) {
             self.weight -= entry.job.weight;
@@ -196,10 +194,8 @@ impl Schedule {
     }
 
     fn end_units(&mut self, ended: &[u64]) {
-        for Entry { job, unit } in &mut self.jobs {
-            if unit.take_if(|unit| ended.binary_search(unit).is_ok()).is_some() && job.stage.get() == Stage::Running {
-                job.stage.set(Stage::Waiting);
-            }
+        for entry in &mut self.jobs {
+            entry.unit.take_if(|unit| ended.binary_search(unit).is_ok());
         }
         self.remove(|entry| entry.unit.is_none() && entry.job.is_answered());
         self.rounds.retain(|round| !round.is_empty());
@@ -224,23 +220,17 @@ impl Schedule {
 
     /// Begins the next round, if there is one.
     fn begin_round(&mut self, client: &Client, runner: &Rc<Runner>) {
-        let round = FuturesUnordered::new();
-        match self.next_round(client) {
-            Round::Held(group) => round.push(self.begin_unit(&group, runner, Manner::Held)),
-            Round::Continued(chain) => {
-                let kind = self.hand_over(&chain, &runner.executor);
-                round.push(self.begin_unit(&chain, runner, Manner::Continued(kind)));
-            }
-            Round::Free(units) if units.is_empty() => self.has_changed = false,
-            Round::Free(units) => {
-                for unit in &units {
-                    round.push(self.begin_unit(unit, runner, Manner::Free));
-                }
-            }
+        let (manner, units) = match self.next_round(client) {
+            Round::Free(units) => (Manner::Free, units),
+            Round::Held(group) => (Manner::Held, vec![group]),
+            Round::Continued(chain) => (Manner::Continued(self.hand_over(&chain, &runner.executor)), vec![chain]),
+        };
+        if units.is_empty() {
+            self.has_changed = false;
+            return;
         }
-        if !round.is_empty() {
-            self.rounds.push(round);
-        }
+        let round = units.iter().map(|unit| self.begin_unit(unit, runner, manner)).collect();
+        self.rounds.push(round);
     }
 
     /// The kind of the `chain` that takes the baton over, or begins a new one.
@@ -313,7 +303,6 @@ impl Schedule {
         for index in numbers {
             let Entry { job, unit } = &mut self.jobs[*index];
             *unit = Some(number);
-            job.stage.set(Stage::Running);
             jobs.push(Rc::clone(job));
         }
         self.baton_place = jobs[jobs.len() - 1].profile.baton_place();

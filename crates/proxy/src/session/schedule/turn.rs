@@ -1,6 +1,6 @@
 //! Lets each round of a connection wait until the one before it is fixed, by the rules of [`Progress`].
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use tokio::sync::oneshot;
@@ -9,7 +9,7 @@ use weft_routing::order::progress::Progress;
 /// The rounds of a connection that are under way and keep their order.
 #[derive(Default)]
 pub(super) struct Turns {
-    progress: Rc<Cell<Progress>>,
+    progress: Rc<RefCell<Progress>>,
     /// Resolves when the last round is fixed.
     last: Option<oneshot::Receiver<()>>,
     /// The number of the last round that takes no locks.
@@ -20,7 +20,7 @@ pub(super) struct Turns {
 pub(super) struct Turn {
     round: u64,
     is_first: bool,
-    progress: Rc<Cell<Progress>>,
+    progress: Rc<RefCell<Progress>>,
     earlier: Cell<Option<oneshot::Receiver<()>>>,
     fixed: Cell<Option<oneshot::Sender<()>>>,
 }
@@ -39,7 +39,7 @@ impl Turns {
     /// Whether a further round may begin. Each round without locks takes a round trip of its own. So later ones ask for their locks only when
     /// it is sent, or they would keep other clients from their keys for all of that time.
     pub(super) fn may_go_on(&self) -> bool {
-        let progress = self.progress.get();
+        let progress = self.progress.borrow();
         progress.may_go_on() && progress.has_sent(self.last_free)
     }
 }
@@ -57,7 +57,7 @@ impl Turn {
         {
             return false;
         }
-        self.change(Progress::send)
+        self.progress.borrow_mut().send(self.round)
     }
 
     /// Lets the next round be sent.
@@ -69,14 +69,7 @@ impl Turn {
     /// See [`Progress::leave_unrun`].
     pub(super) fn leave_unrun(&self) -> bool {
         self.fixed.take();
-        self.change(Progress::leave_unrun)
-    }
-
-    fn change(&self, change: fn(&mut Progress, u64) -> bool) -> bool {
-        let mut progress = self.progress.get();
-        let result = change(&mut progress, self.round);
-        self.progress.set(progress);
-        result
+        self.progress.borrow_mut().leave_unrun(self.round)
     }
 }
 

@@ -179,7 +179,7 @@ impl<'a> Unit<'a> {
         let requests = Vec::from_iter(messages.map(|message| message.request.clone()));
         let results = services.pubsub.publish(&requests, *proto).await;
         for (job, result) in self.jobs.iter().zip(results) {
-            self.deliver(job, result);
+            job.conclude(result.map(|reply| [reply].into()), services);
         }
     }
 
@@ -204,14 +204,8 @@ impl<'a> Unit<'a> {
             job.conclude(result.map(Replies::from), services);
         }
         if let Some((job, strayed)) = next.zip(strayed) {
-            self.deliver(job, Box::pin(self.executor.run_again(strayed)).await);
-        }
-    }
-
-    fn deliver(&self, job: &Job, result: Result<Bytes, ExecError>) {
-        match result {
-            Ok(reply) => job.answer(&mut [reply].into_iter()),
-            Err(error) => job.fail(&error, &self.executor.services.upstreams),
+            let result = Box::pin(self.executor.run_again(strayed)).await;
+            job.conclude(result.map(|reply| [reply].into()), services);
         }
     }
 
