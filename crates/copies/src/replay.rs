@@ -261,6 +261,13 @@ impl<'a> Log<'a> {
         if derived::is_derivation(call.name) {
             return self.add_derivation(call);
         }
+        if call.arg(0) == REPEATED_POP_GOES_ON
+            && let Some(Write { action: Action::StandIn(_, requests), key, .. }) = self.writes.last_mut()
+            && call.written.contains(key)
+        {
+            requests.push(call.request.clone());
+            return Some(());
+        }
         if let Some(requests) = modules::requests(call) {
             return requests.into_iter().try_for_each(|request| self.push(call, (call.db, request.arg_bytes(1)), Action::Run(request)));
         }
@@ -356,6 +363,7 @@ impl<'a> Log<'a> {
             "hsetex" if call.is(call.behind(2, "nx xx fnx fxx keepttl"), "fields") => Action::Run(call.request.clone()),
             "hgetex" if call.is(2, "persist") => Action::Run(call.request.clone()),
             "spop" => Action::StandIn(SPOP, Effects::of_call(call, key, None, false)?),
+            "srem" if call.arg(0) == REPEATED_POP => Action::StandIn(SPOP, vec![call.request.clone()]),
             _ if call.is_among(REPEATABLE) => Action::Run(call.request.clone()),
             "xclaim" if call.integer(4)? > 0 => {
                 // No reply tells which deliveries of deleted entries it has ended. A claim for which no entry is idle enough ends just those.
@@ -546,6 +554,10 @@ const EXPIRY_TRIES_MAX: usize = 8;
 
 /// A shorter time to live counts from the commit.
 const IMMINENT_MS: i64 = 1000;
+
+/// How `chance.lua` spells the first SREM, and each further one, by which a run repeats the SPOP of an earlier run.
+const REPEATED_POP: &[u8] = b"sREM";
+const REPEATED_POP_GOES_ON: &[u8] = b"srEM";
 
 /// Further commands of one key whose result depends only on its value.
 const REPEATABLE: &str = "delifeq getdel getset hpersist incrbyfloat persist pfadd setnx xsetid zremrangebylex";

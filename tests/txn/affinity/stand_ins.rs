@@ -65,6 +65,33 @@ fn spop_on_copies_has_the_events_of_one_server() {
 }
 
 #[test]
+fn a_pop_that_a_further_run_repeats_has_one_event() {
+    let events = ["--notify-keyspace-events", "KA"];
+    let shards = Shards::fixed_with(Flavor::main(), 2, &events);
+    let (weft, plain) = (Weft::start(&shards), Server::start(Flavor::main(), &events));
+    let [set, other] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+    let ends = [0, 1].map(|shard| shards.key_on(shard, "end"));
+    for (size, script) in [
+        (5, "R('SPOP', KEYS[1]) R('INCR', ARGV[1])"),
+        (5, "R('SPOP', KEYS[1], 2) R('SREM', KEYS[1], 'absent') R('SPOP', KEYS[1]) R('RENAME', KEYS[1], ARGV[1])"),
+        (5, "R('SPOP', KEYS[1], 5) R('SUNIONSTORE', ARGV[1], KEYS[1])"),
+        (300, "for _ = 1, 300 do R('SADD', ARGV[1], R('SPOP', KEYS[1])) end"),
+        (3000, "R('SPOP', KEYS[1], 2000) R('SPOP', KEYS[1], 900) R('INCR', ARGV[1])"),
+    ] {
+        let sides = [(weft.client(), weft.client()), (plain.client(), plain.client())];
+        let [through_weft, expected] = sides.map(|(mut client, listener)| {
+            client.must_ok("FLUSHALL");
+            let members = (0..size).map(|number| format!("member {number}"));
+            client.must_int(&Vec::from_iter(["SADD".to_owned(), set.clone()].into_iter().chain(members))[..], size);
+            let mut listener = subscribe(listener, &["__keyspace@0__:*".to_owned()]);
+            client.must_nil(&["EVAL", &script.replace("R(", "redis.call("), "1", &set, &other]);
+            (receive(&mut listener, &mut client, &ends), client.call(&["SCARD", &set]))
+        });
+        assert_eq!(through_weft, expected, "{script}");
+    }
+}
+
+#[test]
 fn a_move_inside_multi_has_the_events_of_one_server() {
     let events = ["--notify-keyspace-events", "KEAn"];
     let shards = Shards::fixed_with(Flavor::main(), 2, &events);

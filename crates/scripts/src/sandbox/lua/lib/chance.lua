@@ -70,6 +70,15 @@ function chance.open(run, policy)
 
   local function plain(value) return type(value) == 'table' and value.double or value end
 
+  -- Removes the `chosen` members in place of one SPOP. By these two spellings, `copies/replay.rs` gives them its event.
+  local function pop(key, chosen)
+    for first = 1, #chosen, 1000 do
+      local words = { first == 1 and 'sREM' or 'srEM', key }
+      for at = first, math.min(first + 999, #chosen) do words[#words + 1] = chosen[at][1] end
+      perform('srem', words, #words, true)
+    end
+  end
+
   -- Whether the pick in `args` could still give `reply`. If so, SPOP removes those members.
   local function repeats(name, args, n, reply)
     local kind = sub(name, 1, 1)
@@ -81,7 +90,7 @@ function chance.open(run, policy)
       local found = perform(lower(test), { test, args[2], element[1] }, 3)
       if not found or found == 0 or type(plain(found)) == 'table' or n == 4 and plain(found) ~= plain(element[2]) then is_possible = false end
     end
-    for _, element in ipairs(is_possible and name == 'spop' and chosen or {}) do perform('srem', { 'sREM', args[2], element[1] }, 3, true) end
+    if is_possible and name == 'spop' then pop(args[2], chosen) end
     return is_possible
   end
 
