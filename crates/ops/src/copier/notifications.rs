@@ -41,7 +41,7 @@ impl Notifications {
         let refusal = || format!("subscribers would miss the key events of `{name}`; set its `{NOTIFICATIONS}` to `{wanted}`");
         server.call(&["CONFIG", "SET", NOTIFICATIONS, &wanted]).await.with_context(refusal)?;
         say(&format!(
-            "`{name}` now has `{NOTIFICATIONS} {wanted}`, like the other servers; add that to its file and to those of its replicas"
+            "`{name}` now has `{NOTIFICATIONS} {wanted}`, with the others' events; add that to its file and to those of its replicas"
         ));
         Ok(())
     }
