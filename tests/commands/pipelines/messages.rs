@@ -186,3 +186,22 @@ fn the_messages_of_a_transaction_and_of_its_scripts_keep_their_order() {
         assert_eq!(heard(&mut subscriber), ["1", "2"].map(|text| Reply::array(["message", "news", text])), "{mode:?}, {count}");
     }
 }
+
+#[test]
+fn the_messages_of_scripts_and_those_between_them_share_a_round_trip() {
+    let shards = Shards::start(Mode::Static, Flavor::main(), 3);
+    let weft = setup(&shards, "all").start();
+    let (mut client, mut subscriber, mut first_shard) = (weft.client(), subscribe(weft.client()), shards.servers()[0].client());
+    let script = "redis.call('PUBLISH','news',ARGV[1])return(redis.call('INCR',KEYS[1]))";
+    let keys = Vec::from_iter((0..20).map(|number| shards.key_on(1 + number % 2, &format!("k{number}"))));
+    let requests = keys.iter().enumerate().map(|(at, key)| format!("EVAL {script} 1 {key} {}; PUBLISH news {}", 2 * at, 2 * at + 1));
+    let requests = Vec::from_iter(requests.chain(["PUBLISH news end".to_owned()]));
+    let expected = Vec::from_iter((0..40).map(|number| Reply::array(["message", "news", &number.to_string()])));
+    eventually(PATIENCE, "the messages leave together", || {
+        let reads = statistic(&mut first_shard, "total_reads_processed");
+        let replies = pipeline(&mut client, requests.clone());
+        assert!(replies.iter().skip(1).step_by(2).all(|receivers| *receivers == Reply::Integer(1)), "{replies:?}");
+        assert_eq!(heard(&mut subscriber), expected);
+        statistic(&mut first_shard, "total_reads_processed") < reads + 20
+    });
+}

@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use weft_copies::notes::{CALL, DENIED, Message};
-use weft_redis::resp::{Proto, Request, error_reply, is_error};
+use weft_redis::resp::{Request, error_reply, is_error};
 use weft_txn::ExecError;
 
 use crate::execute::Executor;
@@ -43,29 +43,43 @@ impl Executor {
     /// Passes on what scripts that have taken effect have published, called on copies, or been denied. Each note has the number of its
     /// script. Returns the numbers of those that have to fail with [`message_lost`].
     pub(crate) async fn pass_on(&self, notes: Vec<(usize, Message)>) -> BTreeSet<usize> {
-        let services = &self.services;
-        let mut messages = Vec::new();
-        for (script, note) in notes {
-            let [kind, name, text] = note.words();
-            match &kind[..] {
-                DENIED => self.caller.iter().for_each(|caller| services.users.log_script_denial(caller, &name, &text)),
-                CALL => services.monitor.show_call(&name, &text),
-                _ => messages.push((script, note)),
-            }
-        }
-        let mut lost = BTreeSet::new();
-        let mut messages = messages.into_iter();
-        while let Some((scripts, batch)) = next_batch(&mut messages) {
-            services.pubsub.count_requests(&batch);
-            let results = Box::pin(services.pubsub.publish(&batch, Proto::Resp2)).await;
-            for (script, result) in scripts.into_iter().zip(results) {
-                if !result.is_ok_and(|reply| !is_error(&reply)) {
-                    lost.insert(script);
-                }
-            }
-        }
-        lost
+        let messages = notes.into_iter().filter_map(|(script, note)| Some((script, self.take_note(&note)?)));
+        let results = self.publish_in_order(messages).await;
+        results.into_iter().filter(|(_, result)| !is_published(result)).map(|(script, _)| script).collect()
     }
+
+    /// Shows or logs a script's `note`. If it is a message, returns the request that publishes it.
+    pub(crate) fn take_note(&self, note: &Message) -> Option<Request> {
+        let services = &self.services;
+        let [kind, name, text] = note.words();
+        match &kind[..] {
+            DENIED => self.caller.iter().for_each(|caller| services.users.log_script_denial(caller, &name, &text)),
+            CALL => services.monitor.show_call(&name, &text),
+            _ => {
+                let request = Request::new(&[kind, name, text]);
+                services.pubsub.count_requests(std::slice::from_ref(&request));
+                return Some(request);
+            }
+        }
+        None
+    }
+
+    /// Publishes `messages`, and returns the result of each with its number.
+    pub(crate) async fn publish_in_order(&self, mut messages: impl Iterator<Item = (usize, Request)>) -> Vec<(usize, Published)> {
+        let mut results = Vec::new();
+        while let Some((numbers, batch)) = next_batch(&mut messages) {
+            results.extend(numbers.into_iter().zip(Box::pin(self.services.pubsub.publish(&batch, self.proto)).await));
+        }
+        results
+    }
+}
+
+/// The reply to a PUBLISH.
+pub(crate) type Published = Result<Bytes, ExecError>;
+
+/// Whether a shard has confirmed the message with this `result`.
+pub(crate) fn is_published(result: &Published) -> bool {
+    result.as_ref().is_ok_and(|reply| !is_error(reply))
 }
 
 /// The error of a script that has run, but whose message a shard has not confirmed.
@@ -87,20 +101,19 @@ pub(crate) fn numbered(notes: impl IntoIterator<Item = Vec<Message>>) -> Vec<(us
     all
 }
 
-/// The scripts and the requests of the next `messages`, if there are any. A request is a copy, so the requests for all at once could double
+/// The numbers and the requests of the next `messages`, if there are any. A script's request is a copy, so making all at once could double
 /// the memory.
-fn next_batch(messages: &mut impl Iterator<Item = (usize, Message)>) -> Option<(Vec<usize>, Vec<Request>)> {
-    let mut scripts = Vec::new();
+fn next_batch(messages: &mut impl Iterator<Item = (usize, Request)>) -> Option<(Vec<usize>, Vec<Request>)> {
+    let mut numbers = Vec::new();
     let mut batch = Vec::new();
     let mut bytes = 0;
     while batch.len() < MESSAGES_AT_ONCE && bytes < BYTES_AT_ONCE {
-        let Some((script, message)) = messages.next() else { break };
-        let request = Request::new(&message.words());
+        let Some((number, request)) = messages.next() else { break };
         bytes += request.bytes().len();
-        scripts.push(script);
+        numbers.push(number);
         batch.push(request);
     }
-    (!batch.is_empty()).then_some((scripts, batch))
+    (!batch.is_empty()).then_some((numbers, batch))
 }
 
 const MESSAGES_AT_ONCE: usize = 256;

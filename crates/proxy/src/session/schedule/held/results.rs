@@ -194,26 +194,20 @@ impl<'a> Results<'a> {
     /// Sends the messages of the `complete` jobs in their order. The first of these has the number `first`.
     async fn publish(&self, executor: &Executor, first: usize, complete: &mut [Gathered]) {
         let message = |at: usize| self.jobs[first + at].plans[0].message().filter(|_| self.jobs[first + at].profile.is_message());
-        let senders = Vec::from_iter((0..complete.len()).filter(|at| !complete[*at].messages.is_empty() || message(*at).is_some()));
-        for run in senders.chunk_by(|one, next| message(*one).is_some() == message(*next).is_some()) {
-            let requests = Vec::from_iter(run.iter().filter_map(|at| message(*at)).map(|message| message.request.clone()));
-            if requests.is_empty() {
-                let notes = notes::numbered(run.iter().map(|at| take(&mut complete[*at].messages)));
-                for number in executor.pass_on(notes).await {
-                    complete[run[number]].error = Some(notes::message_lost());
-                }
-                continue;
+        let messages = complete.iter_mut().enumerate().flat_map(|(at, gathered)| {
+            let mut own = message(at).map(|message| message.request.clone());
+            if own.take_if(|_| self.is_late_for_messages.get()).is_some() {
+                gathered.error = Some(ExecError::LockWait);
             }
-            let results = if self.is_late_for_messages.get() {
-                vec![Err(ExecError::LockWait); run.len()]
-            } else {
-                executor.services.pubsub.publish(&requests, executor.proto).await
-            };
-            for (at, result) in run.iter().zip(results) {
-                match result {
-                    Ok(reply) => complete[*at].replies.push(reply),
-                    Err(error) => complete[*at].error = Some(error),
-                }
+            let of_script = take(&mut gathered.messages).into_iter().filter_map(|note| executor.take_note(&note));
+            own.into_iter().chain(of_script).map(move |request| (at, request))
+        });
+        for (at, result) in executor.publish_in_order(messages).await {
+            match result {
+                Ok(reply) if message(at).is_some() => complete[at].replies.push(reply),
+                Err(error) if message(at).is_some() => complete[at].error = Some(error),
+                _ if notes::is_published(&result) => {}
+                _ => complete[at].error = Some(notes::message_lost()),
             }
         }
     }
