@@ -4,7 +4,7 @@
 //! one has held its keys. A slow shard also halves the next groups, so the tests that need a whole pipeline in one group are timed.
 
 use super::{COUNT, FAIL, OWNER, counts, keys, pipeline, send, setup, statistic};
-use crate::support::{Administered, Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Shards, Way, eventually};
+use crate::support::{Administered, Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Shards, Way, Weft, eventually};
 
 fn calls(shards: &Shards, command: &str) -> usize {
     shards.servers().iter().map(|server| server.calls(command)).sum()
@@ -245,12 +245,13 @@ fn a_held_write_waits_for_a_lock_that_stands_in_for_a_watch() {
     let proxy = FaultProxy::start(shards.servers()[0].address());
     let weft = setup(&shards, "all").through(&proxy, &shards.servers()[0]).start();
     let [mut client, mut other, mut direct] = [weft.client(), weft.client(), shards.servers()[0].client()];
-    for (prefix, shape) in [("script", format!("EVAL {COUNT} 1 @")), ("multi", "MULTI; INCR @; EXEC".to_owned())] {
+    let script = format!("EVAL {COUNT} 1 @");
+    for (prefix, shape, count) in [("script", &script[..], 9), ("multi", "MULTI; INCR @; EXEC", 9), ("many", "INCR @", 60)] {
         let mut turn = 0;
         eventually(PATIENCE, "a pipeline holds its keys", || {
             // Each turn needs new keys: once weft has found a key locked, it keeps that key out of groups for a while.
             turn += 1;
-            let keys = keys(&shards, &format!("{prefix}{turn}-"), 9);
+            let keys = keys(&shards, &format!("{prefix}{turn}-"), count);
             let requests = Vec::from_iter(keys.iter().map(|key| shape.replace('@', key)));
             let share = format!("__weft:s:{}", keys[3]);
             pipeline(&mut client, requests.clone());
@@ -271,5 +272,81 @@ fn a_held_write_waits_for_a_lock_that_stands_in_for_a_watch() {
             client.must_bulk(&["GET", &keys[3]], "1");
             is_held
         });
+    }
+}
+
+/// A weft with a hold at the last two shards, which stands until the proxy before the first one lets a message pass.
+struct Sibling {
+    /// The keys that it has set to 1.
+    keys: Vec<String>,
+    _client: Client,
+    weft: Weft,
+    proxy: FaultProxy,
+}
+
+impl Sibling {
+    fn start(shards: &Shards) -> Self {
+        let proxy = FaultProxy::start(shards.servers()[0].address());
+        let setup = setup(shards, "all").set("transactions.lease_ms", 40_000).set("upstream.reply_timeout_ms", 60_000);
+        let weft = setup.through(&proxy, &shards.servers()[0]).start();
+        let mut client = weft.client();
+        let keys = keys_at_last_shards(shards, "sibling", 6);
+        let writes = || keys.iter().map(|key| format!("SET {key} 1"));
+        eventually(PATIENCE, "a pipeline keeps its locks for a message", || {
+            proxy.set(Way::Requests, "PUBLISH", Fault::Hold);
+            let sent = send(&mut client, writes().chain(["PUBLISH news 1".to_owned()]).chain(writes()));
+            proxy.must_spring();
+            let is_held = shards.servers()[1].client().call(&["EXISTS", &shards.lock_of(&keys[0])]) == Reply::Integer(1);
+            if !is_held {
+                proxy.release();
+                receive(&mut client, sent);
+            }
+            is_held
+        });
+        Self { keys, _client: client, weft, proxy }
+    }
+}
+
+fn keys_at_last_shards(shards: &Shards, prefix: &str, count: usize) -> Vec<String> {
+    (0..count).map(|number| shards.key_on(1 + number % 2, &format!("{prefix}{number}"))).collect()
+}
+
+#[test]
+fn a_shard_checks_no_key_while_only_holds_of_the_same_worker_have_locks() {
+    let shards = Shards::start(Mode::Static, Flavor::main(), 3);
+    let sibling = Sibling::start(&shards);
+    let (mut client, mut direct) = (sibling.weft.client(), shards.servers()[1].client());
+    let keys = keys_at_last_shards(&shards, "k", 80);
+    eventually(PATIENCE, "the pipeline runs without those checks", || {
+        let (misses, holds) = (statistic(&mut direct, "keyspace_misses"), shards.servers()[1].calls("sadd"));
+        assert_eq!(pipeline(&mut client, keys.iter().map(|key| format!("SET {key} 1"))), vec![Reply::ok(); 80]);
+        shards.servers()[1].calls("sadd") > holds && statistic(&mut direct, "keyspace_misses") < misses + 20
+    });
+}
+
+#[test]
+fn a_large_hold_respects_the_locks_of_its_own_worker_and_those_of_others() {
+    for is_foreign in [false, true] {
+        let shards = Shards::start(Mode::Static, Flavor::main(), 3);
+        let sibling = Sibling::start(&shards);
+        let [mut client, mut other] = [(); 2].map(|()| sibling.weft.client());
+        let mut keys = keys_at_last_shards(&shards, "k", 80);
+        pipeline(&mut client, keys.iter().map(|key| format!("SET {key} 1")));
+        if is_foreign {
+            shards.lock(&keys[40], OWNER, u64::MAX / 2);
+        } else {
+            keys[40].clone_from(&sibling.keys[0]);
+        }
+        let waits = statistic(&mut other, "lock_waits");
+        send(&mut client, keys.iter().map(|key| format!("INCR {key}")));
+        assert_eq!(receive(&mut client, 40), vec![Reply::Integer(2); 40]);
+        eventually(PATIENCE, "the next one waits", || statistic(&mut other, "lock_waits") > waits);
+        shards.servers()[1].client().must_bulk(&["GET", &keys[40]], "1");
+        if is_foreign {
+            shards.unlock(&keys[40], OWNER);
+        }
+        sibling.proxy.release();
+        assert_eq!(receive(&mut client, 40), vec![Reply::Integer(2); 40]);
+        eventually(PATIENCE, "no lock is left", || locks(&shards).is_empty());
     }
 }
