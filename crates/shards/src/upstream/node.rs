@@ -43,7 +43,7 @@ use super::error::UpstreamError;
 use super::feed::invalidation_conn::{InvalidationConn, InvalidationSink};
 use super::feed::key_tracking_conn::{KeySink, KeyTrackingConn};
 use super::feed::monitor_conn::{MonitorConn, MonitorSink};
-use super::feed::subscriber::{MessageSink, Subscriber};
+use super::feed::subscriber::{MessageSink, Subscriber, Topic};
 use super::node::leased::{Leased, LeasedConn, Seat};
 use super::overload::{self, Unserved};
 use super::pipeline::replica_wait_conn::ReplicaWaitConn;
@@ -286,7 +286,7 @@ impl Node {
 
     /// The channel for the notices of a [`Replacement`](super::Replacement) at this node.
     pub fn notice_channel(&self) -> Bytes {
-        super::Topic::notices(&self.handshake).name
+        Topic::notices(&self.handshake).name
     }
 
     /// A new connection that tells `sink` which keys change. The caller closes it and calls its

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use weft_redis::slot::Slot;
 use weft_routing::route::MARKER_PREFIX;
 
-use crate::upstream::Handshake;
+use crate::upstream::conn::handshake::Handshake;
 
 /// The three separate namespaces of subscriptions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
