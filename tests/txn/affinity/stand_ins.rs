@@ -75,6 +75,7 @@ fn a_pop_that_a_further_run_repeats_has_one_event() {
         (5, "R('SPOP', KEYS[1]) R('INCR', ARGV[1])"),
         (5, "R('SPOP', KEYS[1], 2) R('SREM', KEYS[1], 'absent') R('SPOP', KEYS[1]) R('RENAME', KEYS[1], ARGV[1])"),
         (5, "R('SPOP', KEYS[1], 5) R('SUNIONSTORE', ARGV[1], KEYS[1])"),
+        (5, "R('sREM', KEYS[1], 'member 1') R('srEM', KEYS[1], 'member 2') R('INCR', ARGV[1])"),
         (300, "for _ = 1, 300 do R('SADD', ARGV[1], R('SPOP', KEYS[1])) end"),
         (3000, "R('SPOP', KEYS[1], 2000) R('SPOP', KEYS[1], 900) R('INCR', ARGV[1])"),
     ] {

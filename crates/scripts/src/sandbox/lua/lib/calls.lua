@@ -55,6 +55,12 @@ end
 
 -- Spells the numbers in `args`, because the very words that run here are noted, and commit. Returns false if the server refuses a word.
 function calls.spell(args, n)
+  -- These spellings stand for SPOP, so only `chance.lua` may use them.
+  if args.is_pop then
+    args.is_pop = nil
+  elseif args[1] == 'sREM' or args[1] == 'srEM' then
+    args[1] = 'SREM'
+  end
   for index = 2, n do
     local kind = type(args[index])
     if kind ~= 'string' then

@@ -73,7 +73,7 @@ function chance.open(run, policy)
   -- Removes the `chosen` members in place of one SPOP. By these two spellings, `copies/replay.rs` gives them its event.
   local function pop(key, chosen)
     for first = 1, #chosen, 1000 do
-      local words = { first == 1 and 'sREM' or 'srEM', key }
+      local words = { first == 1 and 'sREM' or 'srEM', key, is_pop = true }
       for at = first, math.min(first + 999, #chosen) do words[#words + 1] = chosen[at][1] end
       perform('srem', words, #words, true)
     end
