@@ -56,6 +56,11 @@ impl Message {
         let mut words = Words { rest: &self.0 };
         std::array::from_fn(|_| self.0.slice_ref(words.next().unwrap_or_default()))
     }
+
+    /// Whether it is a message on a shard channel.
+    pub fn is_spublish(&self) -> bool {
+        self.words()[0].eq_ignore_ascii_case(b"spublish")
+    }
 }
 
 /// A command needed more of a key than its run had.

@@ -205,3 +205,28 @@ fn the_messages_of_scripts_and_those_between_them_share_a_round_trip() {
         statistic(&mut first_shard, "total_reads_processed") < reads + 20
     });
 }
+
+#[test]
+fn a_scripts_message_keeps_its_place_among_those_of_other_shards() {
+    let shards = Shards::start(Mode::Static, Flavor::main(), 3);
+    let weft = setup(&shards, "all").start();
+    let (mut client, mut subscriber) = (weft.client(), subscribe(weft.client()));
+    let channel = shards.key_on(1, "channel");
+    subscriber.call(&["SSUBSCRIBE", &channel]);
+    let script = "redis.call(ARGV[1],ARGV[2],ARGV[3])return(redis.call('INCR',KEYS[1]))";
+    let by_script = |command: &str| format!("EVAL {script} 1 k# {command} #");
+    let spublish = format!("SPUBLISH {channel}");
+    for pair in [
+        [by_script("PUBLISH news"), format!("{spublish} #")],
+        [by_script(&spublish), "PUBLISH news #".to_owned()],
+        [by_script(&spublish), by_script("PUBLISH news")],
+    ] {
+        // weft may have to learn each script first.
+        for _ in 0..3 {
+            let requests = (0..10).map(|number| pair[number % 2].replace('#', &number.to_string()));
+            pipeline(&mut client, Vec::from_iter(requests.chain(["GET k0".to_owned()])));
+            let texts = Vec::from_iter((0..10).map(|_| subscriber.receive().items().unwrap()[2].text().unwrap()));
+            assert_eq!(texts.concat(), "0123456789", "{pair:?}");
+        }
+    }
+}

@@ -12,10 +12,13 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 use weft_copies::notes::Message;
+use weft_redis::resp::Request;
+use weft_shards::upstream::TopicKind;
 use weft_txn::{ExecError, combine_writes};
 
 use super::layout::Portion;
 use crate::execute::{Executor, notes};
+use crate::pubsub::publish::topic_of;
 use crate::session::pace::REPLY_BYTES_MAX;
 use crate::session::schedule::job::{Job, Replies};
 use crate::session::schedule::share::Share;
@@ -191,11 +194,28 @@ impl<'a> Results<'a> {
         self.is_late_for_messages.set(true);
     }
 
-    /// Sends the messages of the `complete` jobs in their order. The first of these has the number `first`.
-    async fn publish(&self, executor: &Executor, first: usize, complete: &mut [Gathered]) {
-        let message = |at: usize| self.jobs[first + at].plans[0].message().filter(|_| self.jobs[first + at].profile.is_message());
+    /// Sends the messages of the `complete` jobs. The first of these has the number `first`.
+    async fn publish(&self, executor: &Executor, mut first: usize, complete: &mut [Gathered]) {
+        // Only one shard keeps the order of messages that leave together. With several, those of each script leave by themselves.
+        let mut plain = (first..first + complete.len()).filter_map(|job| self.message_of(job));
+        let mut of_scripts = complete.iter().flat_map(|gathered| &gathered.messages);
+        let is_spread = plain.any(|message| topic_of(message).kind == TopicKind::Shard) || of_scripts.any(Message::is_spublish);
+        for run in complete.chunk_by_mut(|one, next| !is_spread || one.messages.is_empty() && next.messages.is_empty()) {
+            self.publish_together(executor, first, run).await;
+            first += run.len();
+        }
+    }
+
+    /// The request of `job`, if that is a PUBLISH or an SPUBLISH.
+    fn message_of(&self, job: usize) -> Option<&Request> {
+        let job = &self.jobs[job];
+        job.plans[0].message().filter(|_| job.profile.is_message()).map(|message| &message.request)
+    }
+
+    async fn publish_together(&self, executor: &Executor, first: usize, complete: &mut [Gathered]) {
+        let message = |at: usize| self.message_of(first + at);
         let messages = complete.iter_mut().enumerate().flat_map(|(at, gathered)| {
-            let mut own = message(at).map(|message| message.request.clone());
+            let mut own = message(at).cloned();
             if own.take_if(|_| self.is_late_for_messages.get()).is_some() {
                 gathered.error = Some(ExecError::LockWait);
             }
