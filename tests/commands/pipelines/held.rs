@@ -337,10 +337,13 @@ fn a_large_hold_respects_the_locks_of_its_own_worker_and_those_of_others() {
         } else {
             keys[40].clone_from(&sibling.keys[0]);
         }
-        let waits = statistic(&mut other, "lock_waits");
+        // Other sections of INFO would wait for the first shard.
+        let mut lock_waits =
+            || other.call("INFO weft").text().unwrap().lines().find(|line| line.starts_with("lock_waits:")).unwrap().to_owned();
+        let waits = lock_waits();
         send(&mut client, keys.iter().map(|key| format!("INCR {key}")));
         assert_eq!(receive(&mut client, 40), vec![Reply::Integer(2); 40]);
-        eventually(PATIENCE, "the next one waits", || statistic(&mut other, "lock_waits") > waits);
+        eventually(PATIENCE, "the next one waits", || lock_waits() != waits);
         shards.servers()[1].client().must_bulk(&["GET", &keys[40]], "1");
         if is_foreign {
             shards.unlock(&keys[40], OWNER);
