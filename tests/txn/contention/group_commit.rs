@@ -171,3 +171,25 @@ fn a_full_shard_refuses_only_the_members_that_need_memory() {
         assert_eq!(writers[1].receive(), Reply::array([1, 1]));
     }
 }
+
+#[test]
+fn a_member_that_has_timed_out_is_not_applied_if_its_group_starts_a_moment_later() {
+    let settings = [("transactions.lease_ms", 60_000), ("transactions.lock_wait_timeout_ms", 300), ("workers", 1)];
+    // That moment is short, so a busy machine can miss it.
+    for _ in 0..3 {
+        let mut held = Held::start(&settings);
+        let increments = [format!("INCR {}", held.keys[0]), format!("INCR {}", held.shards.key_on(1, "own"))];
+        held.proxies[0].release();
+        // By this script, weft asks who has the lock.
+        held.proxies[0].set(Way::Requests, Script::GuardedFull.sha1(), Fault::Hold);
+        let mut client = held.weft.client();
+        send_exec(&mut client, &increments);
+        held.proxies[0].must_spring();
+        held.proxies[1].release();
+        assert_eq!(held.owner.receive(), Reply::array([1, 1]));
+        held.proxies[0].release();
+        let reply = client.receive();
+        assert!(matches!(&reply, Reply::Error(text) if text.starts_with("LOCKWAIT")), "{reply:?}");
+        assert_eq!(exec(&mut client, &increments), Reply::array([2, 1]));
+    }
+}

@@ -108,6 +108,8 @@ impl<W: Work> OpenGroups<W> {
         let group = self.join(key, Member { work, wanted, deadline, timer, client, tell }, spawn);
         let outcome = match overload::queue(queue, deadline, &mut told).await {
             Err(unserved) if group.started.get().is_none() => {
+                // The group may start during the search for the owner, and must not run this member then.
+                told.close();
                 add_lock_time(joined.elapsed());
                 // All members wait for the same latch.
                 let awaited = group.members.borrow().iter().find_map(|member| member.timer.as_ref()?.key());
