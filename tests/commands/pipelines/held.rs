@@ -276,7 +276,7 @@ fn a_held_write_waits_for_a_lock_that_stands_in_for_a_watch() {
 }
 
 /// A weft with a hold at the last two shards, which stands until the proxy before the first one lets a message pass.
-struct Sibling {
+struct StandingHold {
     /// The keys that it has set to 1.
     keys: Vec<String>,
     _client: Client,
@@ -284,13 +284,13 @@ struct Sibling {
     proxy: FaultProxy,
 }
 
-impl Sibling {
+impl StandingHold {
     fn start(shards: &Shards) -> Self {
         let proxy = FaultProxy::start(shards.servers()[0].address());
         let setup = setup(shards, "all").set("transactions.lease_ms", 40_000).set("upstream.reply_timeout_ms", 60_000);
         let weft = setup.through(&proxy, &shards.servers()[0]).start();
         let mut client = weft.client();
-        let keys = keys_at_last_shards(shards, "sibling", 6);
+        let keys = keys_at_last_shards(shards, "standing", 6);
         let writes = || keys.iter().map(|key| format!("SET {key} 1"));
         eventually(PATIENCE, "a pipeline keeps its locks for a message", || {
             proxy.set(Way::Requests, "PUBLISH", Fault::Hold);
@@ -312,30 +312,17 @@ fn keys_at_last_shards(shards: &Shards, prefix: &str, count: usize) -> Vec<Strin
 }
 
 #[test]
-fn a_shard_checks_no_key_while_only_holds_of_the_same_worker_have_locks() {
-    let shards = Shards::start(Mode::Static, Flavor::main(), 3);
-    let sibling = Sibling::start(&shards);
-    let (mut client, mut direct) = (sibling.weft.client(), shards.servers()[1].client());
-    let keys = keys_at_last_shards(&shards, "k", 80);
-    eventually(PATIENCE, "the pipeline runs without those checks", || {
-        let (misses, holds) = (statistic(&mut direct, "keyspace_misses"), shards.servers()[1].calls("sadd"));
-        assert_eq!(pipeline(&mut client, keys.iter().map(|key| format!("SET {key} 1"))), vec![Reply::ok(); 80]);
-        shards.servers()[1].calls("sadd") > holds && statistic(&mut direct, "keyspace_misses") < misses + 20
-    });
-}
-
-#[test]
 fn a_large_hold_respects_the_locks_of_its_own_worker_and_those_of_others() {
     for is_foreign in [false, true] {
         let shards = Shards::start(Mode::Static, Flavor::main(), 3);
-        let sibling = Sibling::start(&shards);
-        let [mut client, mut other] = [(); 2].map(|()| sibling.weft.client());
+        let standing = StandingHold::start(&shards);
+        let [mut client, mut other] = [(); 2].map(|()| standing.weft.client());
         let mut keys = keys_at_last_shards(&shards, "k", 80);
         pipeline(&mut client, keys.iter().map(|key| format!("SET {key} 1")));
         if is_foreign {
             shards.lock(&keys[40], OWNER, u64::MAX / 2);
         } else {
-            keys[40].clone_from(&sibling.keys[0]);
+            keys[40].clone_from(&standing.keys[0]);
         }
         // Other sections of INFO would wait for the first shard.
         let mut lock_waits =
@@ -348,7 +335,7 @@ fn a_large_hold_respects_the_locks_of_its_own_worker_and_those_of_others() {
         if is_foreign {
             shards.unlock(&keys[40], OWNER);
         }
-        sibling.proxy.release();
+        standing.proxy.release();
         assert_eq!(receive(&mut client, 40), vec![Reply::Integer(2); 40]);
         eventually(PATIENCE, "no lock is left", || locks(&shards).is_empty());
     }

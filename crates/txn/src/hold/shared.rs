@@ -4,13 +4,12 @@
 //! the locks that are free and names the others. It never waits, and has no common verdict, so no claim depends on another. Claims share a
 //! lock only if all of them read. A lock is released as soon as no claim uses it, usually by the script that runs its commands.
 //!
-//! `table` keeps track of the locks, `driver` talks to the shard, and `siblings` saves that the checks which the worker can make itself.
+//! `table` keeps track of the locks, and `driver` talks to the shard.
 //!
 //! A cache may have evicted a lock. So there the locks are released together in the end, by a script that looks at each. At an endpoint,
 //! and at a cache under LFU, each claim has a hold of its own, and gets all of its locks at a participant or none.
 
 mod driver;
-mod siblings;
 mod table;
 
 use std::cell::{Cell, RefCell};
@@ -29,7 +28,6 @@ use weft_routing::slot_map::SlotMap;
 use weft_settings::ways::Optimization;
 
 use self::driver::{Run, SharedHold};
-use self::siblings::Siblings;
 use crate::outcome::ExecError;
 use crate::protocol::shared_hold::{self, Links, STEP_VALUES_MAX};
 use crate::protocol::{Condition, KeyLock, TxnId, part};
@@ -41,7 +39,6 @@ pub struct SharedHolds {
     waits: Rc<Waits>,
     /// Those that still take claims.
     open: RefCell<HashMap<(Site, Proto), Rc<SharedHold>>>,
-    siblings: Siblings,
 }
 
 /// The locks of one pipeline in one database of one shard. Dropping this releases them.
@@ -75,7 +72,7 @@ pub type Replies = SmallVec<Bytes, 1>;
 
 impl SharedHolds {
     pub(crate) fn new(waits: Rc<Waits>) -> Self {
-        Self { waits, open: RefCell::default(), siblings: Siblings::default() }
+        Self { waits, open: RefCell::default() }
     }
 
     /// A claim without links at the site of `place`. It asks for its locks at the end of this turn. `None` if that shard cannot keep any.
@@ -103,8 +100,7 @@ impl SharedHolds {
         shards.spawn(async move {
             yield_now().await;
             holds.open.borrow_mut().retain(|_, open| !Rc::ptr_eq(open, &driven));
-            holds.siblings.add(&driven);
-            driven.drive(&holds.siblings).await;
+            driven.drive().await;
         });
         Some(hold)
     }

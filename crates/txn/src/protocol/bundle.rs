@@ -25,15 +25,13 @@ pub(crate) fn fits(batch: &Batch) -> bool {
 pub fn holds(terms: &Terms, batches: &[&Batch]) -> Pieces {
     let keys = batches.iter().flat_map(|batch| &batch.keys);
     let members = batches.iter().map(|batch| (&batch.participant, KeyLock::exclusive_first(&batch.keys)));
-    holds_of(terms, members, keys, false, &[])
+    holds_of(terms, members, keys, false)
 }
 
 /// The same for a shared hold, which takes the locks that are free. Each participant answers what it has [`Taken`].
-///
-/// If there is only one, `siblings` may name other holds there that have none of these keys.
-pub(crate) fn free_holds<'a>(terms: &Terms, members: impl Members<'a>, siblings: &[TxnId]) -> Pieces {
+pub(crate) fn free_holds<'a>(terms: &Terms, members: impl Members<'a>) -> Pieces {
     // Each command finds out by itself whether it may use its keys.
-    holds_of(terms, members, [], true, siblings)
+    holds_of(terms, members, [], true)
 }
 
 /// Participants, each with the locks that it is asked for. The exclusive ones come first.
@@ -74,24 +72,12 @@ impl Taken {
 }
 
 /// The script also checks the right to write the `checked_keys`.
-fn holds_of<'a>(
-    terms: &Terms,
-    members: impl Members<'a>,
-    checked_keys: impl IntoIterator<Item = &'a KeyLock>,
-    is_shared: bool,
-    siblings: &[TxnId],
-) -> Pieces {
+fn holds_of<'a>(terms: &Terms, members: impl Members<'a>, checked_keys: impl IntoIterator<Item = &'a KeyLock>, is_shared: bool) -> Pieces {
     let tid = terms.tid.name();
     let size = members.clone().map(|(_, locks)| SLOT_BYTES + 2 * HEAD_BYTES * locks.count()).sum();
     let member_count = members.clone().count();
     let mut call = Script::Holds.begin(0, 1 + member_count, size);
-    let mut head = of(terms.tid);
-    head.number(terms.tid.start_ms).number(terms.lease_ms.into()).flag(is_shared).mset_args(checked_keys);
-    if let Some((at, locks)) = members.clone().next().filter(|_| !siblings.is_empty()) {
-        let taken_count = FIELDS_BEFORE_NAMES + locks.filter(|lock| lock.is_exclusive()).count();
-        head.tids(siblings).name(at, LOCK_SET, b"").lock_of_name(at, EXCLUSIVE, b"", b"").number(taken_count as u64);
-    }
-    head.write(&mut call);
+    call.arg(of(terms.tid).number(terms.tid.start_ms).number(terms.lease_ms.into()).flag(is_shared).mset_args(checked_keys).bytes());
     let [mut fields, mut listed] = [(); 2].map(|()| Fields::with_capacity(size / member_count.max(1)));
     for (at, locks) in members {
         let count = locks.clone().count();
@@ -163,9 +149,6 @@ pub(crate) const DONE: &[u8] = b":1\r\n";
 
 /// The maximum number of steps in a bundle. Other clients of the shard wait until its script has ended.
 pub(crate) const STEPS_MAX: usize = 32;
-
-/// The parameters of `hold` in `holds.lua`, up to `listed`.
-const FIELDS_BEFORE_NAMES: usize = 5;
 
 const KEYS_MAX: usize = 64;
 const BYTES_MAX: usize = 4 * 1024;

@@ -5,8 +5,7 @@
 use weft_redis::resp::FrameWriter;
 
 use super::batch::{Position, array, string_head};
-use super::shared_hold::SIBLINGS_MAX;
-use super::{KeyLock, Participant, TxnId, internal_keys};
+use super::{KeyLock, Participant, internal_keys};
 
 /// Values that a script gets from one `cmsgpack.unpack`, in their order.
 pub(crate) struct Fields(Vec<u8>);
@@ -98,19 +97,6 @@ impl Fields {
             words.text(&lock.key).text(b"");
         }
         self.packed(&words)
-    }
-
-    /// A table with `tids` as its keys, or false if there are none.
-    pub(super) fn tids(&mut self, tids: &[TxnId]) -> &mut Self {
-        if tids.is_empty() {
-            return self.flag(false);
-        }
-        assert!(tids.len() <= SIBLINGS_MAX, "`siblings.lua` looks at ten members");
-        self.table(tids.len() as u8);
-        for tid in tids {
-            self.text(tid.name().as_bytes()).flag(true);
-        }
-        self
     }
 
     /// The `positions` of commands as one text with four bytes for each number, or false.

@@ -117,7 +117,7 @@ pub const MEMBERS: &str = include_str!("lua/lib/members.lua");
 /// The library for the cursors of SSCAN, HSCAN and ZSCAN, which the sandbox links too.
 pub const SCANS: &str = include_str!("lua/lib/scans.lua");
 
-const LIBRARIES: [&str; 15] = [
+const LIBRARIES: [&str; 14] = [
     include_str!("lua/lib/clock.lua"),
     include_str!("lua/lib/commands.lua"),
     include_str!("lua/lib/conditions.lua"),
@@ -129,7 +129,6 @@ const LIBRARIES: [&str; 15] = [
     include_str!("lua/lib/parts.lua"),
     include_str!("lua/lib/record.lua"),
     include_str!("lua/lib/rights.lua"),
-    include_str!("lua/lib/siblings.lua"),
     include_str!("lua/lib/staged.lua"),
     include_str!("lua/lib/turns.lua"),
     include_str!("lua/lib/values.lua"),

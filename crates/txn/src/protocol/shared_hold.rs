@@ -98,26 +98,21 @@ impl Links {
 /// How many fields the links and the locks of one step may have. Lua's stack holds them twice.
 pub(crate) const STEP_VALUES_MAX: usize = VALUES_MAX - 100;
 
-/// How many holds of the same worker a call can name.
-pub(crate) const SIBLINGS_MAX: usize = 9;
-
 /// A call of the script, while it is written. It has a *step* for each participant.
 pub(crate) struct Call {
     frame: FrameWriter,
     fields: Fields,
-    absent: Fields,
     holder: TxnId,
 }
 
 impl Call {
-    /// Begins a call of so many `steps`, whose links have about `size` bytes and so many `locks` of the `holder`. `own` may name it and its
-    /// siblings.
-    pub(crate) fn begin(holder: TxnId, own: &[TxnId], steps: usize, size: usize, locks: usize, proto: Proto) -> Self {
+    /// Begins a call of so many `steps`, whose links have about `size` bytes and so many `locks` of the `holder`.
+    pub(crate) fn begin(holder: TxnId, steps: usize, size: usize, locks: usize, proto: Proto) -> Self {
         let size = size + NAME_BYTES * (3 * steps + 2 * locks);
         let mut frame = Script::Held.begin(0, 1 + steps, size);
         let mut fields = Fields::with_capacity(size / steps);
-        fields.text(holder.name().as_bytes()).text(batch::proto(proto)).tids(own).write(&mut frame);
-        Self { frame, fields, absent: Fields::with_capacity(NAME_BYTES * locks.div_ceil(steps)), holder }
+        fields.text(holder.name().as_bytes()).text(batch::proto(proto)).write(&mut frame);
+        Self { frame, fields, holder }
     }
 
     /// Adds the step that runs `links`, which need the locks `used`. If all run, it deletes those `released`. If it `is_last`, the hold has
@@ -130,21 +125,23 @@ impl Call {
         released: impl Iterator<Item = &'a KeyLock> + Clone,
         is_last: bool,
     ) {
-        let Self { fields, absent, .. } = self;
-        absent.clear();
-        for lock in used.filter(|lock| lock.is_exclusive()) {
-            absent.name(at, SHARED, &lock.key);
+        let fields = &mut self.fields;
+        let written = used.filter(|lock| lock.is_exclusive());
+        let written_count = written.clone().count();
+        let absent = written_count.max(1);
+        let exclusive = absent + released.clone().filter(|lock| lock.is_exclusive()).count();
+        let shared = absent + released.clone().count();
+        let sets = shared + links.clone().filter(|link| link.is_of_sets).map(|link| 2 * link.commands).sum::<usize>();
+        fields.name(at, LOCK_SET, b"").name(at, HOLDS, b"").flag(is_last);
+        for end in [absent, exclusive, shared, sets] {
+            fields.number(end as u64);
+        }
+        for lock in written {
+            fields.name(at, SHARED, &lock.key);
         }
         // Only a question for an absent key shows that the slot moves key by key.
-        if absent.bytes().is_empty() {
-            absent.name(at, RECORD, self.holder.name().as_bytes());
-        }
-        let exclusive = released.clone().filter(|lock| lock.is_exclusive()).count();
-        let shared = released.clone().count();
-        let sets = shared + links.clone().filter(|link| link.is_of_sets).map(|link| 2 * link.commands).sum::<usize>();
-        fields.name(at, LOCK_SET, b"").name(at, HOLDS, b"").flag(is_last).packed(absent);
-        for end in [exclusive, shared, sets] {
-            fields.number(end as u64);
+        if written_count == 0 {
+            fields.name(at, RECORD, self.holder.name().as_bytes());
         }
         for (kind, is_exclusive) in [(EXCLUSIVE, true), (SHARED, false)] {
             for lock in released.clone().filter(|lock| lock.is_exclusive() == is_exclusive) {

@@ -17,7 +17,6 @@ use weft_routing::route::Place;
 use weft_shards::upstream::UpstreamError;
 
 use super::Replies;
-use super::siblings::Siblings;
 use super::table::{Ending, Indices, Release, Table};
 use crate::failpoint::{self, Deed, Moment};
 use crate::hold::bundles::{self, Bundling};
@@ -25,7 +24,7 @@ use crate::hold::{give_back, renew};
 use crate::outcome::ExecError;
 use crate::protocol::bundle::{self, DONE, Taken, Unlocking};
 use crate::protocol::shared_hold::{Call, Done, Links, STEP_VALUES_MAX};
-use crate::protocol::{Batch, Script, Terms, TxnId, hold};
+use crate::protocol::{Batch, Script, Terms, hold};
 use crate::wait::Waits;
 
 /// The locks that one transaction ID has in one database of one shard.
@@ -81,15 +80,15 @@ impl SharedHold {
     }
 
     /// Asks for the locks, and serves the claims until all locks are released. The hold takes no new claim from now on.
-    pub(super) async fn drive(&self, siblings: &Siblings) {
-        self.take_locks(siblings).await;
+    pub(super) async fn drive(&self) {
+        self.take_locks().await;
         self.is_answered.set(true);
         self.answered.notify_waiters();
         let interval = self.waits.shards.config.lease / 4;
         let mut renewal = pin!(sleep(interval));
         let mut calls = FuturesUnordered::new();
         loop {
-            self.begin_calls(&mut calls, siblings);
+            self.begin_calls(&mut calls);
             if calls.is_empty() && self.live_claims.get() == 0 {
                 return;
             }
@@ -107,7 +106,7 @@ impl SharedHold {
         }
     }
 
-    async fn take_locks(&self, siblings: &Siblings) {
+    async fn take_locks(&self) {
         let shards = &self.waits.shards;
         let members = self.table.borrow_mut().close();
         if members.is_empty() {
@@ -116,7 +115,7 @@ impl SharedHold {
         shards.counts.add(Counter::WaySharedHold, u64::from(self.claims.get() > 1));
         failpoint::hit(Moment::Before(Deed::Hold));
         let answers = if super::may_share(shards) {
-            self.take_free_locks(&members, siblings).await
+            self.take_free_locks(&members).await
         } else {
             let questions = Vec::from_iter(members.iter().map(|member| self.table.borrow().question(*member)));
             join_all(questions.iter().map(|batch| self.take_all_locks(batch))).await
@@ -130,12 +129,8 @@ impl SharedHold {
     }
 
     /// The answer of each of the `members`, or `None` if it is lost.
-    async fn take_free_locks(&self, members: &[usize], siblings: &Siblings) -> Vec<Option<Taken>> {
-        let request = {
-            let table = self.table.borrow();
-            let disjoint = siblings.at(self, table.locks.len(), |other| !table.overlaps(&other.table.borrow()));
-            bundle::free_holds(&self.terms, table.questions(members), &disjoint)
-        };
+    async fn take_free_locks(&self, members: &[usize]) -> Vec<Option<Taken>> {
+        let request = bundle::free_holds(&self.terms, self.table.borrow().questions(members));
         match self.call(Script::Holds, &request).await {
             Ok(answers) => (0..members.len()).map(|number| Some(answers.get(number).map_or(Taken::None, Taken::read))).collect(),
             Err(_) => members.iter().map(|_| None).collect(),
@@ -150,9 +145,9 @@ impl SharedHold {
     }
 
     /// Begins the calls for the links that are due, and for the locks that are no longer used.
-    fn begin_calls<'a>(&'a self, calls: &mut FuturesUnordered<LocalBoxFuture<'a, ()>>, siblings: &Siblings) {
+    fn begin_calls<'a>(&'a self, calls: &mut FuturesUnordered<LocalBoxFuture<'a, ()>>) {
         for runs in divide(self.due.take()) {
-            calls.push(self.run(runs, siblings).boxed_local());
+            calls.push(self.run(runs).boxed_local());
         }
         let mut kinds: [Vec<Release>; 3] = Default::default();
         for release in self.table.borrow_mut().begin_releases() {
@@ -164,13 +159,13 @@ impl SharedHold {
     }
 
     /// Begins the call for `runs`.
-    fn run<'a>(&'a self, runs: Vec<Run>, siblings: &Siblings) -> impl Future<Output = ()> + use<'a> {
+    fn run(&self, runs: Vec<Run>) -> impl Future<Output = ()> {
         let mut origins = Vec::with_capacity(runs.iter().map(|run| run.locks.len()).sum());
         for (run, Run { locks, .. }) in runs.iter().enumerate() {
             origins.extend(locks.iter().enumerate().map(|(link, (member, _))| Origin { member: *member, run, link }));
         }
         origins.sort_unstable();
-        let (request, releases) = self.request(&runs, &origins, &siblings.at(self, origins.len(), |_| true));
+        let (request, releases) = self.request(&runs, &origins);
         async move {
             let replies = match self.call(Script::Held, &request).await {
                 Ok(answer) => self.read(answer, &runs, &origins, &releases),
@@ -187,12 +182,12 @@ impl SharedHold {
         }
     }
 
-    /// The request for `runs`, and what each of its steps releases. `own` may name the hold and its siblings.
-    fn request(&self, runs: &[Run], origins: &[Origin], own: &[TxnId]) -> (Pieces, Vec<Release>) {
+    /// The request for `runs`, and what each of its steps releases.
+    fn request(&self, runs: &[Run], origins: &[Origin]) -> (Pieces, Vec<Release>) {
         let mut table = self.table.borrow_mut();
         let step_count = steps(origins).count();
         let size = runs.iter().map(|run| run.links.bytes()).sum();
-        let mut call = Call::begin(self.terms.tid, own, step_count, size, origins.len(), self.terms.proto);
+        let mut call = Call::begin(self.terms.tid, step_count, size, origins.len(), self.terms.proto);
         let mut releases = Vec::with_capacity(step_count);
         let locks = |origin: &Origin| &runs[origin.run].locks[origin.link].1[..];
         for step in steps(origins) {

@@ -3,7 +3,6 @@
 use std::collections::hash_map::Entry;
 use std::hash::BuildHasher as _;
 
-use foldhash::fast::FixedState;
 use foldhash::{HashMap, HashMapExt as _};
 use smallvec::SmallVec;
 use weft_routing::route::Place;
@@ -103,7 +102,7 @@ impl Table {
 
     /// Notes that `claim` uses the lock `wanted`, and returns its index. `None` if another claim is in the way.
     pub(super) fn add(&mut self, member: usize, wanted: KeyLock, claim: u32) -> Option<usize> {
-        let name = FixedState::default().hash_one((member, &wanted.key));
+        let name = self.names.hasher().hash_one((member, &wanted.key));
         let index = *self.names.entry(name).or_insert(self.locks.len());
         let Some(known) = self.locks.get_mut(index) else {
             self.bytes += wanted.key.len();
@@ -138,13 +137,9 @@ impl Table {
         self.locks[index].status == Status::Held
     }
 
-    /// Whether it and `other` may have a lock of the same name. Each must have one member.
-    pub(super) fn overlaps(&self, other: &Self) -> bool {
-        other.names.keys().any(|name| self.names.contains_key(name))
-    }
-
     /// Takes no further lock, and leaves out those that are no longer used. Returns the members that have any.
     pub(super) fn close(&mut self) -> Vec<usize> {
+        self.names = HashMap::new();
         for member in &mut self.members {
             member.locks.retain(|index| self.locks[*index].uses > 0);
             // The answer numbers the locks in this order.

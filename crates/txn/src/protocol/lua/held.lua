@@ -3,9 +3,8 @@
 -- locks; then the replies. It runs nothing where the hold is lost, or where a shared lock stands in for a watch. It stops before a link
 -- that the server would refuse, and when the replies have 256 KiB. It releases locks only where all links have run.
 -- ARGV: the packed fields below, then the packed parameters of `run_participant` for each participant.
--- `own` are the holder and its siblings, unless that would not pay.
-local commands, rights, siblings = require('commands'), require('rights'), require('siblings')
-local holder, proto, own = cmsgpack.unpack(ARGV[1])
+local commands, rights = require('commands'), require('rights')
+local holder, proto = cmsgpack.unpack(ARGV[1])
 local try, run, denial = redis.pcall, commands.run, rights.denial
 local replies, reply_count, bytes = {}, 0, 0
 
@@ -40,10 +39,9 @@ local function run_link(args, at)
   reply_count = before
 end
 
--- `absent` has the packed names that must not exist. The remaining parameters are these lists, and the numbers are the positions at which
--- they end: the exclusive and the shared locks to release, and the arguments of an MSET. The links follow. A link is the number of its
--- commands, whether it writes, and the commands as for guarded.
--- Nested lists would take twice as long to unpack. If `is_last`, the holder has no other lock here.
+-- The remaining parameters are these lists, and the numbers are the positions at which they end: names that must not exist, the exclusive
+-- and the shared locks to release, and the arguments of an MSET. The links follow. A link is the number of its commands, whether it writes,
+-- and the commands as for guarded. Nested lists would take twice as long to unpack. If `is_last`, the holder has no other lock here.
 local function run_participant(lock_set, holds, is_last, absent, exclusive, shared, sets, ...)
   local args, head = { ... }, reply_count + 1
   reply_count = head + 1
@@ -52,9 +50,8 @@ local function run_participant(lock_set, holds, is_last, absent, exclusive, shar
   local members = is_last and try('SRANDMEMBER', lock_set, '2')
   local is_alone = members and members[1] == holder and not members[2]
   -- The server refuses this EXISTS if the slot is elsewhere, or moves key by key. It refuses one MSET as a whole by itself.
-  -- A client whose shared locks stand in for its watch is in the lock set, and is no sibling.
-  local needs_check = (not is_alone or args[sets + 1]) and not (own and siblings.are_alone(lock_set, own))
-  if needs_check and try('EXISTS', cmsgpack.unpack(absent)) ~= 0 then return end
+  local needs_check = not is_alone or args[sets + 1]
+  if needs_check and try('EXISTS', unpack(args, 1, absent)) ~= 0 then return end
   if not is_alone and try('SISMEMBER', lock_set, holder) ~= 1 then return end
   if sets > shared and try('MSET', unpack(args, shared + 1, sets)).err then return end
 
@@ -64,10 +61,10 @@ local function run_participant(lock_set, holds, is_last, absent, exclusive, shar
   if not at then return end
 
   if is_alone then
-    if type(try('DEL', lock_set, holds, unpack(args, 1, shared))) == 'number' then replies[head + 1] = 1 end
+    if type(try('DEL', lock_set, holds, unpack(args, absent + 1, shared))) == 'number' then replies[head + 1] = 1 end
     return
   end
-  if exclusive > 0 and type(try('DEL', unpack(args, 1, exclusive))) ~= 'number' then return end
+  if exclusive > absent and type(try('DEL', unpack(args, absent + 1, exclusive))) ~= 'number' then return end
   for i = exclusive + 1, shared do
     if type(try('HDEL', args[i], holder)) ~= 'number' then return end
   end

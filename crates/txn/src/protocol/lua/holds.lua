@@ -4,11 +4,9 @@
 -- locks only keep an order, and no replica or file needs them.
 -- ARGV: the packed fields below, then the packed parameters of `hold` for each participant.
 -- `mset_args` has the packed arguments of an MSET of all the client's keys: a server checks the rights only to declared keys by itself.
--- `others` are siblings that have none of these keys. With them come the names that the one participant has for its lock set and its flush
--- lock, and how many of its parameters `take` needs.
-local clock, rights, siblings = require('clock'), require('rights'), require('siblings')
+local clock, rights = require('clock'), require('rights')
 local call, try, decode = redis.call, redis.pcall, cmsgpack.unpack
-local tid, start, lease, is_shared, mset_args, others, only_lock_set, flush_lock, taken_count = decode(ARGV[1])
+local tid, start, lease, is_shared, mset_args = decode(ARGV[1])
 
 local now, _, clock_refusal = clock.read(start)
 if not now or clock_refusal then return {} end
@@ -69,11 +67,6 @@ local function hold(lock_set, holds, count, exclusive, listed, ...)
     return 1
   end
   return is_shared and take_free(lock_set, holds, count, exclusive, listed, ...)
-end
-
-if others and siblings.are_alone(only_lock_set, others) and try('EXISTS', flush_lock) == 0 then
-  take(select(2, cmsgpack.unpack_limit(ARGV[2], taken_count)))
-  return { 1 }
 end
 
 local answers = {}
