@@ -14,7 +14,7 @@ resources:
 
 # `make image` builds it. Push it to your registry, and add that as newName.
 images:
-  - {name: weft, newTag: 0.7.0}
+  - {name: weft, newTag: 0.8.0}
 
 # The settings of every weft and of the backup. A change restarts the pods.
 configMapGenerator:
