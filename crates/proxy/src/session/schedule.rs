@@ -128,7 +128,7 @@ impl Scheduler {
 
     /// Whether a round has begun and not ended.
     pub(super) fn is_running(&self) -> bool {
-        self.schedule.as_ref().is_some_and(|schedule| schedule.is_running())
+        matches!(self.jobs(), Jobs::Running { .. })
     }
 
     #[inline(always)]

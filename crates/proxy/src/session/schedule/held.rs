@@ -32,6 +32,7 @@ mod layout;
 mod locks;
 mod results;
 
+use std::cell::Cell;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::Instant;
@@ -46,7 +47,6 @@ use weft_shards::upstream::reply_room::ReplyRoom as _;
 use weft_txn::hold::Hold;
 use weft_txn::{ExecError, Executed, Unmet, condition};
 
-use self::chains::Chains;
 use self::locks::{Claimed, Locks};
 use self::results::Results;
 use super::contention::Contention;
@@ -118,7 +118,7 @@ async fn attempt(unit: &Unit<'_>, contention: &Contention, conditions: Condition
             return;
         }
         services.counts.count(Counter::WayHeldPipeline);
-        let group = Group { executor, jobs, share: &unit.share, turn, results: Results::new(jobs), conditions };
+        let group = Group { executor, jobs, share: &unit.share, turn, results: Results::new(jobs), conditions, releases: true.into() };
         let running = async {
             // Blocked clients are served only after the release, because they need the same keys.
             match services.blocking.writing(&mut { jobs }, async |_| group.run(locks).await).await {
@@ -147,6 +147,8 @@ struct Group<'a> {
     turn: &'a Turn,
     results: Results<'a>,
     conditions: Conditions,
+    /// Each portion releases its locks when it has ended.
+    releases: Cell<bool>,
 }
 
 /// How the transaction treats the conditions of its jobs.
@@ -196,7 +198,7 @@ impl Group<'_> {
             Ok(Err(refusal)) => return Err(refusal),
             // The chains must not keep their keys for a shard that has failed under the transaction. If that is refused after all, its
             // jobs are like those of a lost hold.
-            Err(_) => drop(join(commit, self.chains(true).run(&sites)).await),
+            Err(_) => drop(join(commit, self.run_chains(&sites)).await),
         }
         Ok(Attempt::Made)
     }
@@ -206,26 +208,22 @@ impl Group<'_> {
         if !self.share.is_for_reads() && !self.jobs.iter().any(|job| job.profile.publishes) {
             self.turn.fix();
         }
-        self.chains(true).run(&sites).await;
+        self.run_chains(&sites).await;
     }
 
     /// Runs the chains, and keeps all locks until the messages are sent, or for a lease.
     async fn run_with_messages(&self, sites: Vec<Claimed<'_>>) {
-        let runner = self.chains(false);
+        self.releases.set(false);
         let mut work = pin!(async {
-            runner.run(&sites).await;
+            self.run_chains(&sites).await;
             self.results.close(self.turn);
             self.results.until_answered().await;
         });
         if timeout(self.executor.services.config.transactions.lease, &mut work).await.is_err() {
             self.results.give_up_messages();
-            runner.begin_releasing(&sites);
+            self.begin_releasing(&sites);
             work.await;
         }
-    }
-
-    fn chains(&self, releases: bool) -> Chains<'_> {
-        Chains { executor: self.executor, jobs: self.jobs, results: &self.results, share: self.share, releases: releases.into() }
     }
 
     /// Reads the conditions of the transaction under its locks, unless the prepare alone may check them. It may not beside chains that

@@ -17,6 +17,7 @@ use weft_txn::chain::Link;
 pub(super) use weft_txn::hold::shared::Replies;
 use weft_txn::{Condition, ExecError};
 
+use super::REQUEST_BYTES_MAX;
 use super::load::Counted;
 use super::planned::Planned;
 use crate::blocking::wake::{Effect, Writer};
@@ -76,7 +77,7 @@ impl Job {
         let is_exec = conditions.is_some();
         let conditions = conditions.unwrap_or_default();
         let bytes: usize = plans.iter().filter_map(Plan::request).map(|(_, request)| request.bytes().len()).sum();
-        if bytes > BYTES_MAX {
+        if bytes > REQUEST_BYTES_MAX {
             return None;
         }
         let way = if is_exec { Way::of_transaction(&plans, conditions.iter().map(|condition| &condition.place)) } else { plans[0].way() };
@@ -276,7 +277,6 @@ fn pace_key(plans: &[Plan]) -> Option<Kind> {
 
 /// A larger request fills its round trips by itself.
 const KEYS_MAX: usize = 128;
-const BYTES_MAX: usize = 64 * 1024;
 
 /// A job, or a key that is routed and locked.
 const KEY_BYTES: usize = 768;

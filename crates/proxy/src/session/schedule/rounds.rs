@@ -171,12 +171,8 @@ impl Schedule {
         self.weight
     }
 
-    pub(super) fn is_running(&self) -> bool {
-        !self.rounds.is_empty()
-    }
-
     pub(super) fn jobs(&self) -> Jobs {
-        if self.is_running() { Jobs::Running { are_plain: !self.has_atomic } } else { Jobs::Waiting }
+        if self.rounds.is_empty() { Jobs::Waiting } else { Jobs::Running { are_plain: !self.has_atomic } }
     }
 
     /// Lets the rounds go on.

@@ -3,9 +3,6 @@
 //! Plain commands first go in a script that all clients of the worker share, and the single scripts of a participant in one request. The
 //! portions that these leave out, and all others, go as chains.
 
-use std::cell::Cell;
-use std::rc::Rc;
-
 use futures::future::{OptionFuture, join, join_all};
 use futures::{StreamExt as _, stream};
 use smallvec::SmallVec;
@@ -15,28 +12,18 @@ use weft_shards::upstream::reply_room::ReplyRoom as _;
 use weft_txn::ExecError;
 use weft_txn::chain::{self, ChainKind, Form, LINKS_MAX, held};
 
+use super::Group;
 use super::locks::Claimed;
-use super::results::Results;
-use crate::execute::Executor;
 use crate::execute::script::call::ScriptCall;
 use crate::execute::script::chain::Chained;
-use crate::session::schedule::job::{Job, Replies};
-use crate::session::schedule::share::Share;
+use crate::session::schedule::job::Replies;
 
-/// Runs portions under their locks. A *link* is the number of a portion at its site.
-pub(super) struct Chains<'a> {
-    pub(super) executor: &'a Executor,
-    pub(super) jobs: &'a [Rc<Job>],
-    pub(super) results: &'a Results<'a>,
-    pub(super) share: &'a Share,
-    /// Each portion releases its locks when it has ended.
-    pub(super) releases: Cell<bool>,
-}
-
+/// A *link* is the number of a portion at its site.
 type Links = SmallVec<usize, 12>;
 
-impl Chains<'_> {
-    pub(super) async fn run(&self, sites: &[Claimed<'_>]) {
+impl Group<'_> {
+    /// Runs the portions of all `sites` under their locks.
+    pub(super) async fn run_chains(&self, sites: &[Claimed<'_>]) {
         let commands: usize = sites.iter().flat_map(|site| &site.portions).map(|portion| portion.commands.len()).sum();
         self.executor.services.counts.add(Counter::LockedForOrder, commands as u64);
         join_all(sites.iter().map(|site| self.run_site(site))).await;
