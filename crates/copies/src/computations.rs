@@ -18,8 +18,10 @@ pub struct Computations {
     pub(crate) sent: SentScripts,
     /// The request that loads a sandbox holds this.
     pub(crate) loading: Mutex<()>,
-    /// A permit for each round that has its keys. Only these rounds have large futures, and they wait for no other request.
-    pub(crate) rounds: Semaphore,
+    /// A permit for each round that has locked its keys. Such a round has large futures, and waits for no other request.
+    pub(crate) held_rounds: Semaphore,
+    /// The same for the rounds without locks. These may wait for the others, and so must not take their permits.
+    pub(crate) reading_rounds: Semaphore,
     /// How many bytes of a script's writes may commit as they were called (`replay.rs`).
     pub(crate) noted_bytes_max: usize,
 }
@@ -33,7 +35,8 @@ impl Computations {
             engine,
             sent: SentScripts::default(),
             loading: Mutex::default(),
-            rounds: Semaphore::new(room::ROUNDS_MAX),
+            held_rounds: Semaphore::new(room::ROUNDS_MAX),
+            reading_rounds: Semaphore::new(room::ROUNDS_MAX),
         }
     }
 

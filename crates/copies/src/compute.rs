@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::replace;
 
 use bytes::Bytes;
-use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, timeout};
 use weft_metrics::Counter;
 use weft_redis::resp::{Proto, error_reply, is_error};
 use weft_routing::route::Place;
+use weft_settings::threshold::Threshold;
 use weft_shards::upstream::{give_way_after, reply_room};
 use weft_txn::hold::Hold;
 use weft_txn::protocol::denial::is_denial;
@@ -92,7 +92,8 @@ impl Computations {
     }
 
     async fn compute_reading(&self, steps: &mut Steps<'_>, job: Job<'_>, mut items: Vec<Item>) -> Round<Executed> {
-        let _permit = self.begin_round().await?;
+        // The rounds that have the permits may all wait for one key or shard. With locks, this one waits only for its own keys.
+        let _permit = timeout(READING_PATIENCE.duration(), self.reading_rounds.acquire()).await.map_err(|_| Setback::UnderLocks)?;
         let (worked, _) = Box::pin(self.run(None, steps, job, &mut items)).await?;
         Ok(Executed::Replies(steps.replies(self, &worked, job.proto)?))
     }
@@ -107,14 +108,8 @@ impl Computations {
         let group = steps.search.is_group().then_some(job.commands);
         let holding = Box::pin(Hold::of_more_keys(&self.engine.waits, steps.search.hold.take(), keys));
         let hold = group::unless_outage(group, &self.shards, holding).await??;
-        let _permit = self.begin_round().await?;
+        let _permit = timeout(self.shards.config.lock_wait_timeout, self.held_rounds.acquire()).await.map_err(|_| ExecError::LockWait)?;
         Box::pin(self.compute_held(hold, steps, job, items, (watch, exec_start))).await
-    }
-
-    /// Waits until this worker may run one more round.
-    async fn begin_round(&self) -> Result<SemaphorePermit<'_>, ExecError> {
-        let permit = timeout(self.shards.config.lock_wait_timeout, self.rounds.acquire()).await;
-        permit.ok().and_then(Result::ok).ok_or(ExecError::LockWait)
     }
 
     /// Computes and commits under `hold`. The client's watch comes with its state before the hold.
@@ -236,3 +231,6 @@ fn items(commands: &[CrossShardCommand], watch: Option<&Watch>, search: &mut Sea
     };
     uses.into_iter().filter_map(item).collect()
 }
+
+/// How long a round without locks waits for its permit.
+const READING_PATIENCE: Threshold = Threshold::from_millis(250);

@@ -61,8 +61,9 @@ pub(super) const FOUND_KEY_BYTES: usize = 1536;
 const USUAL_NAME_BYTES: usize = 32;
 const NAME_COPIES: usize = 14;
 
-/// How many rounds a worker runs at once. The futures of each take some 20 KiB, which no client's budget counts.
-pub(super) const ROUNDS_MAX: usize = 512;
+/// How many rounds a worker runs at once with locks, and how many without. The futures of each take some 20 KiB, which no client's budget
+/// counts.
+pub(super) const ROUNDS_MAX: usize = 256;
 
 /// A script's note of a key that it has lacked or written, while weft reads and follows it.
 pub(super) const KEY_NOTE_BYTES: usize = 512;

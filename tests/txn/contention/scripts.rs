@@ -620,3 +620,29 @@ fn calls_that_read_a_large_value_whole_share_no_commit() {
     }
     sale.client().must_bulk(&["GET", &sale.stock], "82");
 }
+
+#[test]
+fn readers_that_wait_for_a_writer_keep_no_computation_from_running() {
+    let sale = Sale::patient(Mode::Static, 0);
+    let [locked, source, near, far] =
+        [(0, "locked"), (1, "source"), (0, "near"), (1, "far")].map(|(shard, name)| sale.shards.key_on(shard, name));
+    let [mut client, mut writer] = [(); 2].map(|()| sale.client());
+    for key in [&locked, &source, &far] {
+        client.must_int(&["SADD", key, "x"], 1);
+    }
+    sale.shards.lock(&locked, OWNER, FAR_MS);
+    writer.send(&["SUNIONSTORE", &locked, &source]);
+    eventually(PATIENCE, "the writer has the latch", || counted(&mut client, "lock_waits") > 0);
+    let mut readers = Vec::from_iter((0..520).map(|_| sale.client()));
+    for reader in &mut readers {
+        reader.send(&["SINTERCARD", "2", &locked, &source]);
+    }
+    let polls = counted(&mut client, "lock_waits");
+    eventually(PATIENCE, "the only worker has read all requests", || counted(&mut client, "lock_waits") > polls + 10);
+    client.must_int(&["SUNIONSTORE", &near, &far], 1);
+    client.must_int(&["SINTERCARD", "2", &near, &far], 1);
+    sale.shards.unlock(&locked, OWNER);
+    for waiting in readers.iter_mut().chain([&mut writer]) {
+        assert_eq!(waiting.receive(), Reply::Integer(1));
+    }
+}
