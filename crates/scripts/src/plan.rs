@@ -212,8 +212,9 @@ fn needs_sandbox(analysis: &Analysis, call: &Call<'_>, circumstances: &Circumsta
         }
     }
     if !circumstances.is_one_server() {
-        // The sandbox collects the messages, so that weft can publish them where the subscribers are.
-        return plan.proof.is_err() || plan.publishes;
+        // The sandbox collects the messages, so that weft can publish them where the subscribers are. It also notices the cursor of
+        // another server.
+        return plan.proof.is_err() || plan.publishes || analysis.may_scan_elements(call.request);
     }
     // A single server has all keys. Only weft's own and those of other pools are out of bounds.
     analysis.may_look_around(Some(call.request))

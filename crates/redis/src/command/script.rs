@@ -12,7 +12,6 @@
 //! A script with any of these is unproven:
 //!
 //! - a command whose name is computed otherwise, that has subcommands or keys among its options, or that concerns more than its keys;
-//! - SSCAN, HSCAN or ZSCAN, whose cursors the sandbox checks;
 //! - `_G`, `loadstring`, or `redis.call` in a table or as the argument of `pcall`;
 //! - more than 1 MiB, 65,536 nodes or 100 levels of nesting, or more than a million steps of analysis.
 
@@ -169,7 +168,6 @@ impl Analysis {
         }
         for call in &self.dynamic_calls {
             let Some(spec) = call.resolve(keys, args)? else { continue };
-            refuse_cursor(spec)?;
             for name in call.words.keys(spec)?.into_iter().filter(|name| !is_declared(name)) {
                 fill_in(name, false, keys, args, &mut names)?;
             }
@@ -254,6 +252,11 @@ impl Analysis {
         self.may_call_one_of(&["select", "move", "copy", "swapdb", "flushall"], Some(call))
     }
 
+    /// Whether `call` may scan the elements of a key by a cursor.
+    pub fn may_scan_elements(&self, call: &Request) -> bool {
+        self.may_call_one_of(&["hscan", "sscan", "zscan"], Some(call))
+    }
+
     /// Whether `call` may read the server's clock to the microsecond.
     pub fn may_read_clock(&self, call: &Request) -> bool {
         self.may_call_one_of(&["time", "info"], Some(call))
@@ -327,7 +330,6 @@ impl Analysis {
             }
         }
         let Ok(names) = &mut self.names else { return Ok(()) };
-        refuse_cursor(spec)?;
         let certain = if *is_unconditional && call.words.at(0).all().len() == 1 { words.certain_keys(spec) } else { Vec::new() };
         for name in words.keys(spec)?.into_iter().filter(|name| !is_declared(name)) {
             let is_certain = certain.iter().take(TEMPLATES_MAX).any(|other| *other == name);
@@ -357,11 +359,6 @@ impl Analysis {
         self.dynamic_calls.push(DynamicCall { command: name.pieces, words: Words::of(words), is_reply_used: call.is_reply_used });
         Ok(())
     }
-}
-
-/// A script with a cursor needs the sandbox, which checks that against the server.
-fn refuse_cursor(spec: &CommandSpec) -> Result<(), Unproven> {
-    if spec.handling == Handling::Cursor { Err(Unproven::Cursor(spec.name)) } else { Ok(()) }
 }
 
 impl DynamicCall {

@@ -20,8 +20,6 @@ pub enum Unproven {
     UnknownCommand,
     #[error("it calls `{0}`, whose keys weft cannot tell in advance")]
     Command(&'static str),
-    #[error("it calls `{0}`, whose cursor weft has to check")]
-    Cursor(&'static str),
     #[error("it takes the name of a key from a reply, a table or a library")]
     ComputedKey,
     #[error("it may use a key that is neither declared nor in the group of a declared key")]
