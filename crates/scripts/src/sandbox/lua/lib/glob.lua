@@ -39,10 +39,23 @@ function glob.elements(pattern)
   return elements
 end
 
+-- The longest text among `elements` that means itself.
+function glob.longest_text(elements)
+  local longest, bytes = {}, {}
+  for _, element in ipairs(elements) do
+    if type(element) == 'number' then bytes[#bytes + 1] = string.char(element) else bytes = {} end
+    if #bytes > #longest then longest = bytes end
+  end
+  return table.concat(longest)
+end
+
 -- Returns a function that tells whether a name matches `pattern`.
 function glob.matcher(pattern)
   local elements = glob.elements(pattern)
+  local text, find = glob.longest_text(elements), string.find
   return function(name)
+    -- This rules most names out, at a small part of the cost of the loop.
+    if not find(name, text, 1, true) then return false end
     -- After a mismatch, the latest star takes one more byte.
     local at, from, after_star, tried = 1, 1, nil, nil
     while true do
