@@ -5,6 +5,7 @@
 //!
 //! **TIME.** A script that runs again gets the same replies to TIME, so that it finds the keys which it has named after them. But it must
 //! not read a value that was written later than its time. So those replies last only while each key that exists has been locked since.
+//! The exception is a script for which each new time leads to further keys that exist. It keeps its third time, or it would never end.
 
 use std::collections::HashSet;
 
@@ -54,35 +55,69 @@ pub(crate) fn convert_copies(commands: &[CrossShardCommand], items: &[Item], wor
     }
 }
 
-/// What was locked when the scripts of a computation have read the time.
-pub(crate) struct TimeReading {
+/// Decides when the scripts of a computation read the time anew.
+#[derive(Default)]
+pub(crate) struct ScriptTime {
+    /// `None` if no reply to TIME is kept.
+    reading: Option<Reading>,
+    /// How many times have been followed by further keys that exist.
+    outdated: u32,
+    /// The present time is one of these.
+    is_outdated: bool,
+}
+
+/// What was locked in the last run.
+struct Reading {
     /// The transaction whose hold had `keys`.
     holder: Option<TxnId>,
     keys: HashSet<Name>,
 }
 
-impl TimeReading {
-    /// After a run of `commands` on `items`, which come from under `hold`. `None` if no reply to TIME is kept.
-    pub(crate) fn of(commands: &[CrossShardCommand], items: &[Item], hold: Option<&Hold>) -> Option<Self> {
+impl ScriptTime {
+    /// Whether the next run would repeat a reply to TIME.
+    pub(crate) fn is_kept(&self) -> bool {
+        self.reading.is_some()
+    }
+
+    /// Notes a run of `commands` on `items`, which come from under `hold`.
+    pub(crate) fn note_run(&mut self, commands: &[CrossShardCommand], items: &[Item], hold: Option<&Hold>) {
         let has_times = commands.iter().any(|command| entries(&command.draws.borrow()).any(is_time));
-        has_times.then(|| Self { holder: hold.map(Hold::tid), keys: items.iter().map(Item::name).collect() })
+        self.reading = has_times.then(|| Reading { holder: hold.map(Hold::tid), keys: items.iter().map(Item::name).collect() });
     }
 
-    /// Whether none of `items`, which come from under `hold`, has a value that may be newer than the time.
-    fn covers(&self, items: &[Item], hold: Option<&Hold>) -> bool {
-        let is_same_hold = hold.is_some_and(|hold| self.holder == Some(hold.tid()));
-        items.iter().all(|item| item.copy.is_none() || is_same_hold && self.keys.contains(&item.name()))
+    /// Prepares a run of `commands` on `items`, which come from under `hold`. If a value may be newer than the time, the run reads that
+    /// anew. From the second find of further keys on, that waits [until all are found](Self::renew_at_end).
+    pub(crate) fn prepare_run(&mut self, commands: &[CrossShardCommand], items: &[Item], hold: Option<&Hold>) {
+        let Some(reading) = self.reading.as_ref().filter(|_| !self.is_outdated) else { return };
+        let mut existing = items.iter().filter(|item| item.copy.is_some());
+        let is_same_hold = hold.is_some_and(|hold| reading.holder == Some(hold.tid()));
+        if existing.clone().any(|item| !reading.keys.contains(&item.name())) {
+            self.outdated += 1;
+            self.is_outdated = true;
+            if self.outdated == 1 {
+                self.renew(commands);
+            }
+        } else if !is_same_hold && existing.next().is_some() {
+            self.renew(commands);
+        }
     }
-}
 
-/// Lets the next run of `commands` read the time anew, unless the last `reading` covers `items`, which come from under `hold`.
-pub(crate) fn forget_stale_times(commands: &[CrossShardCommand], reading: Option<&TimeReading>, items: &[Item], hold: Option<&Hold>) {
-    if reading.is_some_and(|reading| reading.covers(items, hold)) {
-        return;
+    /// After a run of `commands` that has had all of its keys. Returns whether they have to run again, with a new time.
+    pub(crate) fn renew_at_end(&mut self, commands: &[CrossShardCommand]) -> bool {
+        let must_renew = self.is_outdated && self.outdated < TIMES_MAX;
+        if must_renew {
+            self.renew(commands);
+        }
+        must_renew
     }
-    for command in commands {
-        let mut draws = command.draws.borrow_mut();
-        *draws = entries(&draws).filter(|entry| !is_time(entry)).flatten().copied().collect();
+
+    fn renew(&mut self, commands: &[CrossShardCommand]) {
+        self.reading = None;
+        self.is_outdated = false;
+        for command in commands {
+            let mut draws = command.draws.borrow_mut();
+            *draws = entries(&draws).filter(|entry| !is_time(entry)).flatten().copied().collect();
+        }
     }
 }
 
@@ -95,3 +130,6 @@ fn entries(draws: &[u8]) -> impl Iterator<Item = &[u8]> {
 fn is_time(entry: &[u8]) -> bool {
     entry.get("%a5".len()..).is_some_and(|name| name.starts_with(b"time"))
 }
+
+/// If so many times have each led to further keys, the script names its keys after the time.
+const TIMES_MAX: u32 = 3;

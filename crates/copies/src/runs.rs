@@ -15,11 +15,10 @@ use weft_txn::hold::Hold;
 use weft_txn::protocol::part;
 use weft_txn::{ExecError, Redirect};
 
-use crate::clocks::{self, TimeReading};
 use crate::command::CrossShardCommand;
 use crate::computations::Computations;
 use crate::copy::compute_shard::{self, Given};
-use crate::copy::image::{Image, Item, SMALL_BYTES_DEFAULT};
+use crate::copy::image::{Image, Item};
 use crate::copy::trial;
 use crate::partial_copy::hint::Hints;
 use crate::partial_copy::wanted::Wants;
@@ -28,7 +27,7 @@ use crate::round::{Job, Round, Setback};
 use crate::search::Search;
 use crate::steps::Steps;
 use crate::worked::Worked;
-use crate::{group, room};
+use crate::{clocks, group, room};
 
 impl Computations {
     /// The run of `job` that counts, and its review. The values come from under the `hold`, or else from snapshots.
@@ -61,11 +60,16 @@ impl Computations {
             let is_stale = items.iter().any(|item| search.wants.is_stale(item));
             // A script that was stopped after a guess may have looped on it. It needs the keys, and no more steps.
             let is_over = |last: &Worked| !last.was_stopped() || last.has_guessed();
-            if let Some(worked) = last.take_if(|last| !is_stale && is_current && last.hints == review.hints && is_over(last)) {
+            let is_final = |last: &Worked| !is_stale && last.hints == review.hints && is_over(last);
+            // Without a new run, the search has confirmed the guesses.
+            let has_all_keys = |last: &Worked| runs == 0 || !last.has_guessed();
+            if is_current && last.as_ref().is_some_and(|last| is_final(last) && has_all_keys(last)) {
+                is_current = !search.time.renew_at_end(job.commands);
+            }
+            if let Some(worked) = last.take_if(|last| is_current && is_final(last)) {
                 if review.has_partial_copies {
                     self.shards.counts.count(Counter::ComputedOnPartialCopies);
                 }
-                // Without a new run, it is the one that the search has confirmed.
                 let mut worked = if runs == 0 { worked } else { search.judge(job.commands, items, worked)? };
                 clocks::convert_copies(job.commands, items, &mut worked);
                 search.check_expiries(job.commands, items, &worked, soon_ms)?;
@@ -78,7 +82,7 @@ impl Computations {
             }
             if is_stale {
                 // Values that change between two snapshots may lead each run to other elements, and so may the time of each.
-                if hold.is_none() && (runs >= SNAPSHOT_RUNS_MAX || runs > 0 && search.time_reading.is_some()) {
+                if hold.is_none() && (runs >= SNAPSHOT_RUNS_MAX || runs > 0 && search.time.is_kept()) {
                     return Err(Setback::UnderLocks);
                 }
                 is_current &= !self.fetch(hold, items, &mut search.wants).await?;
@@ -94,7 +98,7 @@ impl Computations {
             // Each call of a script gets its own copy of an answer.
             reply_room::can_afford(room::COPIES * review.answered_bytes()).ok_or(Setback::NoRoom)?;
             (runs, search.runs, search.misses) = (runs + 1, search.runs + 1, search.misses + i64::from(last.is_some()));
-            clocks::forget_stale_times(job.commands, search.time_reading.as_ref(), items, hold);
+            search.time.prepare_run(job.commands, items, hold);
             let notes_use = search.stops == 0 && search.needs.is_profiling;
             let has_partial_copies = items.iter().any(|item| item.partial_copy.is_some());
             let given = Given {
@@ -138,7 +142,7 @@ impl Computations {
                 group::refuse_unfinished(search, &worked)?;
             }
             search.learn(job.commands, items, &worked);
-            search.time_reading = TimeReading::of(job.commands, items, hold);
+            search.time.note_run(job.commands, items, hold);
             // If the first script that has ended early had real data, it is just long.
             let first = worked.notes.iter().find(|(_, notes)| notes.was_stopped || notes.scan.is_some() || notes.lacks_any());
             sure = first.filter(|_| !has_partial_copies).map_or(sure, |(index, _)| index + 1);
@@ -274,10 +278,10 @@ impl Search {
     }
 }
 
-/// How much the next fetch may read of each of `items`. A value of unknown size counts as a small one, because a large one stays behind.
+/// How much the next fetch may read of each of `items`. A value of unknown size counts as a usual one, because a large one stays behind.
 fn sizes_to_fetch(items: &[Item], wants: &Wants) -> impl Iterator<Item = (Place, usize)> {
     let stale = items.iter().filter(|item| !item.is_opaque && wants.is_stale(item));
-    stale.map(|item| (item.place, if item.revision.is_some() { item.memory() } else { SMALL_BYTES_DEFAULT as usize }))
+    stale.map(|item| (item.place, if item.revision.is_some() { item.memory() } else { USUAL_VALUE_BYTES }))
 }
 
 /// The size of all copies of `items`, once for each of their shards. Any of these may be the compute shard.
@@ -286,6 +290,9 @@ fn sizes_to_copy(items: &[Item]) -> impl Iterator<Item = (Place, usize)> {
     let shards = BTreeMap::from_iter(items.iter().map(|item| (item.place.shard, item.place)));
     shards.into_values().map(move |place| (place, bytes))
 }
+
+/// With a larger guess, a full cache would refuse scripts on a few counters.
+const USUAL_VALUE_BYTES: usize = 128;
 
 /// By how much weft may misjudge the clock of a shard in the same network.
 const CLOCK_ERROR_MS: u64 = 3;

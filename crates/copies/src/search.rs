@@ -31,7 +31,7 @@ use weft_txn::hold::Hold;
 use weft_txn::protocol::Condition;
 
 use self::needs::Needs;
-use crate::clocks::TimeReading;
+use crate::clocks::ScriptTime;
 use crate::command::CrossShardCommand;
 use crate::copy::image::{self, Image, Item, Name};
 use crate::notes::Guess;
@@ -70,8 +70,7 @@ pub struct Search {
     pub(super) writers: usize,
     /// How many undeclared keys the scripts may use together.
     pub undeclared_max: usize,
-    /// Under which locks its scripts have read the time, if the next run would repeat that.
-    pub(super) time_reading: Option<TimeReading>,
+    pub(super) time: ScriptTime,
     pub(super) needs: Needs,
     pub(super) wants: Wants,
     /// How many runs were cut, and how many others have found keys.

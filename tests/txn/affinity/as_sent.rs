@@ -110,3 +110,30 @@ fn copies_for_a_script_make_no_shard_evict_keys() {
         assert!(server.call("INFO stats").text().unwrap().contains("evicted_keys:0\r"), "{policy}");
     }
 }
+
+#[test]
+fn a_full_cache_runs_scripts_on_many_small_keys() {
+    let shards = Shards::fixed_with(Flavor::main(), 2, &["--maxmemory-policy", "volatile-lru"]);
+    let weft = Weft::start(&shards);
+    let mut client = client_of(&weft);
+    let mut server = shards.servers()[shards.shard_of("{t}")].client();
+    server.call(&["EVAL", "for i = 1, 5000 do redis.call('SET', '{t}fill' .. i, string.rep('x', 2000), 'EX', 1000) end", "0"]);
+    let info = server.call("INFO memory").text().unwrap();
+    let used = info.lines().find_map(|line| line.strip_prefix("used_memory:")).unwrap();
+    server.must_ok(&["CONFIG", "SET", "maxmemory", used]);
+    let calls = Vec::from_iter((0..100).map(|number| format!("FCALL run 1 {{t}}{number} INCR {{t}}{number}")));
+    assert_eq!(exec(&mut client, &Vec::from_iter(calls.iter().map(String::as_str))), Reply::array([1; 100]));
+}
+
+#[test]
+fn a_script_that_scans_its_key_in_a_transaction_needs_no_copy() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let weft = Weft::setup(&shards).set("transactions.compute_bytes_max", 100_000).start();
+    let mut client = weft.client();
+    let noise = |number: u32| sha1_smol::Sha1::from(number.to_be_bytes()).digest().to_string();
+    client.must_int(&format!("HSET h{}", String::from_iter((0..5000).map(|number| format!(" {number} {}", noise(number))))), 5000);
+    client.must_ok("MULTI");
+    client.must_queue(&["EVAL", "redis.call('HSET', KEYS[1], 'a', 1) return redis.call('HSCAN', KEYS[1], 0)[1] ~= '0'", "1", "h"]);
+    client.must_queue("EXPIRE h 1000");
+    client.must_reply("EXEC", Reply::array([1, 1]));
+}

@@ -203,3 +203,51 @@ fn the_time_of_a_script_is_later_than_each_write_that_it_reads() {
         assert!(matches!(age, Reply::Integer(0..1_000_000_000)), "{verb} {pointer}: {age:?}");
     }
 }
+
+#[test]
+fn the_time_is_later_than_a_write_at_the_end_of_a_long_list() {
+    const AGE: &str = "local time, name = redis.call('TIME'), KEYS[1] \
+        for _ = 1, 6 do name = redis.call('GET', name) or 'none' end \
+        return time[1] * 1e6 + time[2] - (redis.call('GET', name) or 0)";
+    const STAMP: &str = "local time = redis.call('TIME') redis.call('SET', KEYS[1], string.format('%d', time[1] * 1e6 + time[2]))";
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let server = &shards.servers()[1];
+    let wire = FaultProxy::start(server.address());
+    let weft = Weft::setup(&shards).through(&wire, server).start();
+    let mut client = weft.client();
+    let stamp = shards.key_on(1, "stamp");
+    let names = Vec::from_iter((0..6).map(|number| shards.key_on(0, &format!("node{number}:"))).chain([stamp.clone()]));
+    for pair in names.windows(2) {
+        client.must_ok(&["SET", &pair[0], &pair[1]]);
+    }
+    wire.set(Way::Requests, &stamp, Fault::Hold);
+    client.send(&["EVAL", AGE, "1", &names[0]]);
+    wire.must_spring();
+    eval(&mut server.client(), STAMP, &[&stamp], &[]);
+    wire.release();
+    let age = client.receive();
+    assert!(matches!(age, Reply::Integer(0..1_000_000_000)), "{age:?}");
+}
+
+#[test]
+fn a_script_ends_although_each_new_time_leads_to_another_key_that_exists() {
+    const LOOK: &str = "return redis.call('EXISTS', 'k' .. (redis.call('TIME')[2] % 50000 + 1))";
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let weft = Weft::setup(&shards).set("transactions.undeclared_keys_max", 8).start();
+    let mut client = weft.client();
+    fill(&mut client, "k", 50_000);
+    assert_eq!(eval(&mut client, LOOK, &["k1"], &[]), Reply::Integer(1));
+}
+
+#[test]
+fn patterns_find_the_keys_that_a_script_has_made() {
+    const FIND: &str = "for _, name in ipairs({ 'a.b:1', 'a*b:2', 'axb:3', 'b:a.b' }) do redis.call('SET', name, 1) end \
+        local names = redis.call('KEYS', ARGV[1]) table.sort(names) return table.concat(names, ' ')";
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let weft = Weft::start(&shards);
+    let mut client = weft.client();
+    for (pattern, names) in [("a.b*", "a.b:1"), ("*a.b", "b:a.b"), ("a\\*b:?", "a*b:2"), ("a[.x]b:*", "a.b:1 axb:3"), ("?:*", "b:a.b")] {
+        client.must_ok("FLUSHALL");
+        assert_eq!(eval(&mut client, FIND, &[], &[pattern]), names.into(), "{pattern}");
+    }
+}
