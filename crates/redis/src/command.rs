@@ -38,7 +38,7 @@ pub use spec::{
     BeginSearch, Categories, CommandSpec, FindKeys, Flags, KeyFlags, KeySpec, MultiKeyClass, Output, RequestPolicy, ResponsePolicy, Tips,
 };
 pub use special::{
-    RESTORE_THOUGH_FULL, is_mset, is_plain_set, is_unbounded_read, may_wait, reads_each_stream_alone, returns_data, sort_patterns,
-    waits_for_servers, with_least_wait,
+    RESTORE_THOUGH_FULL, has_newer_arity, is_mset, is_plain_set, is_unbounded_read, may_wait, reads_each_stream_alone, returns_data,
+    sort_patterns, waits_for_servers, with_least_wait,
 };
 pub use touch::{Part, Touch, ValueType, Writes};

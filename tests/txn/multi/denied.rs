@@ -33,6 +33,7 @@ fn must_abort_on_every_way(mode: Mode, flavor: Flavor) {
         (format!("SPUBLISH {key} x"), "NOPERM"),
         ("PUBLISH news x".to_owned(), "NOPERM"),
         ("KEYS *".to_owned(), "unknown command"),
+        (format!("SISMEMBER {key} m n"), ""),
     ];
     if flavor == Flavor::Redis7 {
         refused.push((format!("HEXPIRE {key} 10 FIELDS 1 f"), "unknown command"));
@@ -83,7 +84,15 @@ fn a_lone_command_over_shards_and_a_snapshot_are_aborted_too() {
     let (mut client, lone) = (weft.client(), format!("MSETEX 2 {a} 1 {b} 2 EX 100"));
     must_abort(&mut client, std::slice::from_ref(&lone), "unknown command 'MSETEX'");
     assert!(!client.must_err(&lone, "ERR unknown command 'MSETEX'").contains("__weft"));
-    must_abort(&mut client, &[format!("GET {a}"), format!("ZRANK {b} m WITHSCORE")], "wrong number of arguments");
+    for command in [format!("ZRANK {b} m WITHSCORE"), format!("SISMEMBER {b} m XX")] {
+        must_abort(&mut client, &[format!("GET {a}"), command], "wrong number of arguments");
+    }
+    client.must_ok(&["SET", &b, "1"]);
+    client.must_ok("MULTI");
+    client.must_queue(&["INCR", &a]);
+    client.call(&["MOVE", &b, "1", "REPLACE"]);
+    client.must_err("EXEC", "EXECABORT ");
+    client.must_reply(&["MGET", &a, &b], Reply::array([Reply::Nil, "1".into()]));
 }
 
 #[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]

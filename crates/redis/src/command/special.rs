@@ -63,6 +63,13 @@ pub fn is_plain_set(spec: &CommandSpec, request: &Request) -> bool {
     request.argc() == 3 && spec.name == "set"
 }
 
+/// Whether `request` has more words than older servers take. ZRANK and ZREVRANK got an option in Redis 7.2, and MOVE and SISMEMBER in
+/// Valkey 9.2.
+#[inline]
+pub fn has_newer_arity(request: &Request) -> bool {
+    request.argc() > 3 && ["ZRANK", "ZREVRANK", "MOVE", "SISMEMBER"].iter().any(|name| request.arg(0).eq_ignore_ascii_case(name.as_bytes()))
+}
+
 /// Whether the command is a WAIT, which takes as long as the servers need for something else.
 #[inline]
 pub fn waits_for_servers(spec: &CommandSpec) -> bool {

@@ -4,6 +4,7 @@
 //! commands asks the server first (`lua/lib/rights.lua`), and answers with the server's words for the refusal.
 
 use bytes::Bytes;
+use weft_redis::command::has_newer_arity;
 use weft_redis::resp::{Request, is_error};
 use weft_routing::route::Routed;
 
@@ -32,10 +33,15 @@ pub(crate) fn test_for(command: &Routed) -> fn(&[u8]) -> bool {
     match command.spec.name {
         // A script may reply anything.
         _ if command.is_script() => |_| false,
-        // Redis 7.0 lacks WITHSCORE. Other commands complain of their arguments' number when they run, too.
-        "zrank" | "zrevrank" if command.request.argc() == 4 => |reply| is_error(reply) && is_denial(reply),
-        _ => |reply| reply.strip_prefix(b"-").is_some_and(|text| NEVER_RAN.iter().any(|start| text.starts_with(start))),
+        // Other commands, and these with still more words, complain of their arguments' number when they run, too.
+        "zrank" | "zrevrank" if command.request.argc() > 4 => never_ran,
+        _ if has_newer_arity(&command.request) => |reply| is_error(reply) && is_denial(reply),
+        _ => never_ran,
     }
+}
+
+fn never_ran(reply: &[u8]) -> bool {
+    reply.strip_prefix(b"-").is_some_and(|text| NEVER_RAN.iter().any(|start| text.starts_with(start)))
 }
 
 /// The request that asks whether the server would queue `commands`, which have no keys. Only a subcommand or a channel matters among their

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use weft_redis::resp::{FrameWriter, Pieces, Request};
+use weft_redis::command::has_newer_arity;
+use weft_redis::resp::{FrameWriter, Pieces};
 
 use super::answer::{self, Said};
 use super::batch::Positions;
@@ -166,7 +167,8 @@ fn write_participant(call: &mut FrameWriter, terms: &Terms, batch: &Batch, run_i
 /// The part for `batch`, with the cheapest check that covers its rights. The batch begins at `offset_in_body`.
 fn part(tid: TxnId, batch: &Batch, offset_in_body: usize, keys: Keys) -> PartFields<'_> {
     let mut part = PartFields { tid, batch, positions: None, mset_args: &[], conditions: &batch.conditions };
-    if batch.keys.is_empty() || batch.commands.iter().any(|command| is_rank_with_score(&command.request)) {
+    // Prepare finds an option that its server lacks only in decoded commands.
+    if batch.keys.is_empty() || batch.commands.iter().any(|command| has_newer_arity(&command.request)) {
         return part;
     }
     let has_several_pairs = batch.commands.len() > 1 || batch.commands.iter().any(|command| command.request.argc() > 3);
@@ -182,12 +184,6 @@ fn part(tid: TxnId, batch: &Batch, offset_in_body: usize, keys: Keys) -> PartFie
         }
     }
     part
-}
-
-/// Redis 7.0 lacks WITHSCORE, which prepare finds only in decoded commands.
-fn is_rank_with_score(request: &Request) -> bool {
-    let name = request.arg(0);
-    request.argc() > 3 && (name.eq_ignore_ascii_case(b"ZRANK") || name.eq_ignore_ascii_case(b"ZREVRANK"))
 }
 
 fn approximate_size(terms: &Terms, batch: &Batch) -> usize {

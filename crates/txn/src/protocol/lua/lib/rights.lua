@@ -21,12 +21,18 @@ function rights.forbidden(name)
   return { err = "NOPERM this user has no permissions to run the '" .. string.lower(name) .. "' command" }
 end
 
--- The error with which this server would refuse to queue the command args[first..last], or nil. weft has checked the number of arguments.
--- That depends on the server's version only for ZRANK and ZREVRANK, and only Redis 8 checks it here.
+-- Whether this server takes no option for the command `name`, unlike newer ones (`has_newer_arity` in `special.rs`).
+function rights.lacks_option(name)
+  if name == 'zrank' or name == 'zrevrank' then return redis.REDIS_VERSION_NUM < 0x070200 end
+  return (name == 'move' or name == 'sismember') and (redis.VALKEY_VERSION_NUM or 0) < 0x090200
+end
+
+-- The error with which this server would refuse to queue the command args[first..last], or nil. weft has checked the number of arguments,
+-- as far as all servers agree on it. Only Redis 8 checks it here.
 function rights.denial(args, first, last)
   local is_known, is_allowed = pcall(redis.acl_check_cmd, unpack(args, first, last < first + 4000 and last or first + 4000))
   if is_known and is_allowed then
-    if last - first < 3 or redis.REDIS_VERSION_NUM >= 0x070200 or not string.find(string.lower(args[first]), '^zre?v?r?ank$') then return end
+    if last - first < 3 or not rights.lacks_option(string.lower(args[first])) then return end
     return { err = "ERR wrong number of arguments for '" .. string.lower(args[first]) .. "' command" }
   end
   if is_known then return rights.forbidden(args[first]) end
