@@ -340,3 +340,37 @@ fn a_large_hold_respects_the_locks_of_its_own_worker_and_those_of_others() {
         eventually(PATIENCE, "no lock is left", || locks(&shards).is_empty());
     }
 }
+
+#[test]
+fn a_silent_shard_does_not_prolong_the_patience_of_locks_at_the_others() {
+    let shards = Shards::start(Mode::Static, Flavor::main(), 3);
+    let proxy = FaultProxy::start(shards.servers()[2].address());
+    // The group waits one patience for the silent shard, and one for its turn. Five times the first would exceed the reader's time-out.
+    let setup = setup(&shards, "all").set("transactions.lock_wait_timeout_ms", 10_000).set("upstream.reply_timeout_ms", 60_000);
+    let weft = setup.through(&proxy, &shards.servers()[2]).start();
+    let [mut client, mut reader, mut direct] = [weft.client(), weft.client(), shards.servers()[0].client()];
+    let keys = keys(&shards, "k", 6);
+    pipeline(&mut client, keys.iter().map(|key| format!("SET {key} 1")));
+    proxy.set(Way::Requests, &keys[5], Fault::Hold);
+    send(&mut client, [format!("SET {0} 2; SET {0} 3", keys[5])]);
+    proxy.must_spring();
+    send(&mut client, keys[..3].iter().map(|key| format!("SET {key} 2")));
+    eventually(PATIENCE, "the pipeline locks ahead", || direct.call(&["EXISTS", &shards.lock_of(&keys[0])]) == Reply::Integer(1));
+    reader.must_bulk(&["GET", &keys[0]], "1");
+    proxy.release();
+    assert_eq!(receive(&mut client, 5), vec![Reply::ok(); 5]);
+}
+
+#[test]
+fn a_replica_has_the_locks_that_a_pipeline_needs_after_a_failover() {
+    let shards = Shards::start(Mode::Cluster, Flavor::main(), 3);
+    let replica = shards.replica_of(0, Flavor::main());
+    let weft = setup(&shards, "all").start();
+    let mut client = weft.client();
+    let keys = keys(&shards, "k", 9);
+    eventually(PATIENCE, "a hold reaches the replica", || {
+        assert_eq!(pipeline(&mut client, keys.iter().map(|key| format!("SET {key} 1"))), vec![Reply::ok(); 9]);
+        replica.calls("sadd") > 0
+    });
+    eventually(PATIENCE, "so does its release", || replica.client().call("KEYS __weft:*x:*") == Reply::Array(Vec::new()));
+}

@@ -1,7 +1,7 @@
 -- hold for a bundle of participants. Answers 1 for each participant whose locks it has taken. It stops where any key exists that could be
 -- an obstacle, and leaves it to `hold.lua` to look closer.
 -- If the hold `is_shared`, it takes the free locks there instead, and answers the numbers of the others, or 0 if it has taken none. Such
--- locks only keep an order, and no replica or file needs them.
+-- locks only keep an order, so no file needs them. A replica does, or a planned failover would fail the requests under them.
 -- ARGV: the packed fields below, then the packed parameters of `hold` for each participant.
 -- `mset_args` has the packed arguments of an MSET of all the client's keys: a server checks the rights only to declared keys by itself.
 local clock, rights = require('clock'), require('rights')
@@ -13,7 +13,7 @@ if not now or clock_refusal then return {} end
 local may, key = redis.acl_check_cmd, rights.ANY_KEY
 local may_release = may('DEL', key) and may('HDEL', key, tid) and may('GET', key) and may('SREM', key, tid)
 if not may_release or mset_args and not may('MSET', decode(mset_args)) then return {} end
-if is_shared then redis.set_repl(redis.REPL_NONE) end
+if is_shared then redis.set_repl(redis.REPL_REPLICA) end
 local lease_end = string.format('%d', now + lease)
 local owner = tid .. ' ' .. lease_end
 

@@ -1,12 +1,11 @@
 //! Takes the locks of a group, and cuts the group off before the first job that does not get them soon.
 
-use std::pin::pin;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use futures::future::{join, join_all};
 use tokio::sync::Notify;
-use tokio::time::{sleep_until, timeout};
+use tokio::time::{sleep, timeout};
 use weft_settings::threshold::Threshold;
 use weft_txn::hold::Hold;
 use weft_txn::hold::shared::{Claim, Unclaimed};
@@ -36,7 +35,6 @@ pub(super) struct Claimed<'a> {
 impl<'a> Locks<'a> {
     /// Locks as many of the first `jobs` as it can.
     pub(super) async fn take(executor: &Executor, jobs: &'a [Rc<Job>], contention: &Contention) -> Self {
-        let begun = Instant::now();
         let Layout { mut staged, portions } = Layout::of(jobs);
         let mut sites = Vec::new();
         let mut count = jobs.len();
@@ -46,7 +44,7 @@ impl<'a> Locks<'a> {
             refused.extend((reason == Unclaimed::Taken).then_some(number));
             staged.retain(|number| *number < count);
         }
-        let hold = ask(executor, jobs, &staged, &sites).await;
+        let (hold, round_trip) = ask(executor, jobs, &staged, &sites).await;
 
         if hold.is_none() {
             count = staged.first().map_or(count, |first| count.min(*first));
@@ -59,7 +57,7 @@ impl<'a> Locks<'a> {
         }
         let now = Instant::now();
         for number in refused {
-            contention.note_refused(&jobs[number].profile.keys, now - begun, now);
+            contention.note_refused(&jobs[number].profile.keys, round_trip, now);
         }
         // That job asks for no lock next time, so the connection gets on however busy its key is.
         if let Some(first) = jobs.get(count).filter(|job| contention.is_any_busy(&job.profile.keys, now)) {
@@ -73,7 +71,7 @@ impl<'a> Locks<'a> {
         });
         staged.retain(|number| *number < count);
         let transaction = hold.filter(|_| !staged.is_empty()).map(|hold| (staged, hold));
-        Self { count, sites, transaction, patience: patience(now - begun) }
+        Self { count, sites, transaction, patience: patience(round_trip) }
     }
 }
 
@@ -102,9 +100,9 @@ fn claim<'a>(
     Ok(())
 }
 
-/// Waits for the answers to the claims at `sites`, and returns the hold for the `staged` jobs. The first answer shows what a round trip
-/// takes, and limits the wait for the others.
-async fn ask(executor: &Executor, jobs: &[Rc<Job>], staged: &[usize], sites: &[Claimed<'_>]) -> Option<Hold> {
+/// Waits for the answers to the claims at `sites`, and returns the hold for the `staged` jobs. Also returns the time until the first answer.
+/// That shows what a round trip takes, and limits the wait for the others.
+async fn ask(executor: &Executor, jobs: &[Rc<Job>], staged: &[usize], sites: &[Claimed<'_>]) -> (Option<Hold>, Duration) {
     let begun = Instant::now();
     let services = &executor.services;
     let first_answer = Notify::new();
@@ -119,17 +117,18 @@ async fn ask(executor: &Executor, jobs: &[Rc<Job>], staged: &[usize], sites: &[C
             first_answer.notify_one();
         }
     };
+    let mut round_trip = None;
     let expiry = async {
         if timeout(services.config.transactions.lease / 2, first_answer.notified()).await.is_ok() {
-            sleep_until((Instant::now() + patience(begun.elapsed())).into()).await;
+            sleep(patience(*round_trip.insert(begun.elapsed()))).await;
         }
     };
     tokio::select! {
         biased;
         _ = join(answers, holding) => {}
-        () = pin!(expiry) => {}
+        () = expiry => {}
     }
-    hold
+    (hold, round_trip.unwrap_or_else(|| begun.elapsed()))
 }
 
 /// How long a group waits for what should take a `round_trip`, or a second, ordered attempt of its transaction.
