@@ -8,7 +8,7 @@ shift 2
 usage() {
     cat <<'END'
 make bench NAME=… ARGS=…, with one of these names:
-  compare   weft beside direct Redis, twemproxy and Envoy, then in front of a cluster, as 16 sidecars, and on one connection;
+  compare   weft beside direct Redis, twemproxy and Envoy, then in front of a cluster, as 16 sidecars, and with pipelines;
             ARGS='--only get-p1' or ARGS=sidecars narrows it
   capacity  the capacity of 2 to 8 shards as a multiple of one Redis's; draws the README's plot
   idle      what 200 idle wefts cost a shard; needs 6 GB, and ARGS='--only static-tls' a quarter
@@ -54,7 +54,7 @@ compare)
     need redis-server redis-cli nutcracker python3 python3-venv
     compare bench "$@"
     if [ $# = 0 ]; then
-        for part in --cluster sidecars one-connection; do compare bench "$part"; done
+        for part in --cluster sidecars one-connection order; do compare bench "$part"; done
     fi
     ;;
 capacity | idle | reshard)

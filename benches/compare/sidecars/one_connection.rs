@@ -2,7 +2,7 @@
 //!
 //! The client sends 64 requests, waits for all replies, and sends the next. Each proxy stands before three static shards.
 //!
-//! The README contrasts this with 48 clients that do not pipeline, so the same run measures those too, without the millisecond.
+//! The same run measures the README's 48 clients, without the millisecond. These wait for each reply, or for each 16.
 
 use std::process::ExitCode;
 
@@ -55,12 +55,11 @@ struct Row {
 /// A target, and its `pipeline_order` if it has that setting.
 pub(super) type Column = (Target, Option<&'static str>);
 
-/// Whether a column has a figure for `work`. Without a pipeline, only the README's columns do.
-fn is_measured((target, order): Column, work: &Work, is_pipelined: bool) -> bool {
+/// Whether a column has a figure for `work`. With 48 clients, only the README's columns do.
+fn is_measured((target, _): Column, work: &Work, is_pipelined: bool) -> bool {
     match target {
         Target::Twemproxy => work.suits_peers(),
         Target::Envoy => is_pipelined && work.suits_peers(),
-        Target::WeftStrict => is_pipelined || order == Some("all"),
         _ => target.serves(false),
     }
 }
@@ -125,6 +124,9 @@ fn works(is_pipelined: bool) -> Vec<Work> {
         let mixture: Vec<Step> = (0..IN_FLIGHT).map(|key| if key % 10 == 5 { EvalSha(key) } else { Get(key) }).collect();
         works.push(work("mixture", "nine GETs to one script", &mixture, 1, Draw::Apart(3)));
         works.push(script("script, on 2,000 keys", FEW_KEYS));
+    } else {
+        works.push(work("get", "GET, pipelines of 16", &[Get(A)], 16, Draw::TwoShards));
+        works.push(work("set", "SET, pipelines of 16", &[Set(A)], 16, Draw::TwoShards));
     }
     works
 }
