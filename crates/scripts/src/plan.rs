@@ -212,9 +212,11 @@ fn needs_sandbox(analysis: &Analysis, call: &Call<'_>, circumstances: &Circumsta
         }
     }
     if !circumstances.is_one_server() {
-        // The sandbox collects the messages, so that weft can publish them where the subscribers are. It also notices the cursor of
-        // another server.
-        return plan.proof.is_err() || plan.publishes || analysis.may_scan_elements(call.request);
+        // The sandbox notices the cursor of another server. In a record that would take copies, and so a whole value for each page.
+        let is_staged = circumstances.occasion == Occasion::Transaction { needs_records: true };
+        let checks_cursors = !is_staged && analysis.may_scan_elements(call.request);
+        // It also collects the messages, so that weft can publish them where the subscribers are.
+        return plan.proof.is_err() || plan.publishes || checks_cursors;
     }
     // A single server has all keys. Only weft's own and those of other pools are out of bounds.
     analysis.may_look_around(Some(call.request))
