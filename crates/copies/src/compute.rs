@@ -137,6 +137,7 @@ impl Computations {
         };
         let mut watched = watch.take();
         let commits = !staged.commands.is_empty();
+        hold.is_only_for_scripts = commits && steps.search.is_for_scripts();
         let executed = match hold.exec(staged.commands, watched.as_mut(), job.proto).await {
             Err(ExecError::Refused(error)) if is_denial(&error) && watched.is_none() && !replace(&mut steps.search.by_value, true) => None,
             executed => executed?,
@@ -181,7 +182,6 @@ impl Computations {
             replay = Box::pin(self.replay(steps.search, job, items, &worked, &review)).await?;
         }
         hold.has_harmless_writes = !review.needs_locks && steps.as_sent.is_empty();
-        hold.has_client_commands = !steps.as_sent.is_empty();
         steps.search.writers = worked.notes.values().filter(|notes| !notes.calls.is_empty()).count();
         let replies = steps.replies(self, &worked, job.proto)?;
         give_way_after(items.len()).await;

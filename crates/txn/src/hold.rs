@@ -88,8 +88,8 @@ pub struct Hold {
     pub conditions: Vec<Condition>,
     /// All of its writes are [harmless](weft_redis::command::is_harmless_write) if a shard evicts their locks.
     pub has_harmless_writes: bool,
-    /// Some of its commands are as a client has sent them. One participant then runs them without a record, as it would without the hold.
-    pub has_client_commands: bool,
+    /// Its MULTI would have needed no hold without its scripts. So at one participant it needs no record, and waits for no replica.
+    pub is_only_for_scripts: bool,
     /// It has [probed](Self::probe) the conditions of its prepare.
     has_probed: bool,
 }
@@ -173,7 +173,7 @@ impl Hold {
                 refusal: refusal.clone(),
                 conditions: Vec::new(),
                 has_harmless_writes: false,
-                has_client_commands: false,
+                is_only_for_scripts: false,
                 has_probed: false,
             };
             let taken = {

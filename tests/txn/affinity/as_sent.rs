@@ -127,13 +127,28 @@ fn a_full_cache_runs_scripts_on_many_small_keys() {
 
 #[test]
 fn a_script_that_scans_its_key_in_a_transaction_needs_no_copy() {
+    const SCAN: &str = "redis.call('HSET', KEYS[1], ARGV[1], 1) return redis.call('HSCAN', KEYS[1], 0)[1] ~= '0'";
     let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::setup(&shards).set("transactions.compute_bytes_max", 100_000).start();
     let mut client = weft.client();
     let noise = |number: u32| sha1_smol::Sha1::from(number.to_be_bytes()).digest().to_string();
     client.must_int(&format!("HSET h{}", String::from_iter((0..5000).map(|number| format!(" {number} {}", noise(number))))), 5000);
-    client.must_ok("MULTI");
-    client.must_queue(&["EVAL", "redis.call('HSET', KEYS[1], 'a', 1) return redis.call('HSCAN', KEYS[1], 0)[1] ~= '0'", "1", "h"]);
-    client.must_queue("EXPIRE h 1000");
-    client.must_reply("EXEC", Reply::array([1, 1]));
+    for counter in ["{h}n".to_owned(), shards.key_on(1 - shards.shard_of("h"), "n")] {
+        client.must_ok("MULTI");
+        client.must_queue(&["EVAL", SCAN, "1", "h", &counter]);
+        client.must_queue(&["INCR", &counter]);
+        client.must_reply("EXEC", Reply::array([1, 1]));
+    }
+}
+
+#[test]
+fn a_transaction_of_one_shard_waits_for_no_replica_although_it_has_a_function() {
+    let shards = Shards::start(Mode::Cluster, Flavor::main(), 2);
+    let index = shards.shard_of("{t}");
+    let _replica = shards.replica_of(index, Flavor::main());
+    let weft = Weft::start(&shards);
+    let mut client = client_of(&weft);
+    let waits = shards.servers()[index].calls("wait");
+    assert_eq!(exec(&mut client, &["FCALL run 1 {t}n INCR {t}n", "INCR {t}n"]), Reply::array([1, 2]));
+    assert_eq!(shards.servers()[index].calls("wait"), waits);
 }

@@ -23,12 +23,12 @@ use crate::single;
 use crate::watch::Watch;
 
 impl Hold {
-    /// Whether `commands` run at its only participant, and either are a client's, or only that server's eviction would refuse them a record.
+    /// Whether `commands` run at its only participant, and either need no record, or only that server's eviction would refuse them one.
     pub(super) fn does_without_record(&self, commands: &[Routed]) -> bool {
         let shards = &self.waits.shards;
         let places = || self.batches.iter().map(|(place, _)| place);
         let may_lose_record = || shards.abilities().evicts && commands.iter().any(Routed::writes) && !shards.may_lock(places());
-        self.batches.len() == 1 && (self.has_client_commands || may_lose_record()) && shards.refuse_unfit(places(), || false).is_ok()
+        self.batches.len() == 1 && (self.is_only_for_scripts || may_lose_record()) && shards.refuse_unfit(places(), || false).is_ok()
     }
 
     /// Like [`exec`](Self::exec), in one step.
