@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::ops::reshard::must_reshard;
-use crate::support::Move;
+use crate::support::{Move, Turns};
 
 /// Fetches the page at a cursor.
 type Pages<'a> = dyn Fn(&mut Client, &str) -> Reply + 'a;
@@ -155,4 +155,16 @@ fn a_scan_ends_and_finds_all_keys_although_a_slot_moves_after_each_page() {
         }
     }
     panic!("the scans do not end");
+}
+
+#[test]
+fn a_value_of_one_page_is_scanned_in_one_round_trip() {
+    let mut shards = Shards::fixed(Flavor::main(), 2);
+    let mut weft = Weft::setup(&shards).set("workers", 1).start();
+    let mut client = weft.client();
+    client.must_int("SADD set e", 1);
+    client.call("SSCAN set 0");
+    let mut turns = Turns::connect(&shards, &weft);
+    let is_page = |reply: &[u8]| reply == b"*2\r\n$1\r\n0\r\n*1\r\n$1\r\ne\r\n";
+    assert_eq!(turns.count(&mut shards, &mut weft, &mut client, b"SSCAN set 0\r\n", is_page), 1);
 }

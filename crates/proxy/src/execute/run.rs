@@ -91,7 +91,8 @@ impl Executor {
     /// Runs the `read` of one key exclusively.
     async fn read_one(&self, read: Routed) -> Result<Bytes, ExecError> {
         let plan = Plan::OneShard(read);
-        let work = Work { way: Way::OneShard, plans: &[&plan], is_scheduled: false };
+        // Like a scheduled command, it has met no lock yet, and its caller handles a paused shard.
+        let work = Work { way: Way::OneShard, plans: &[&plan], is_scheduled: true };
         match self.read_despite_pause(work.plans, false, pin!(self.run_in_engine(work))).await? {
             Executed::Replies(mut replies) => replies.pop().ok_or(ExecError::Unreachable),
             Executed::WatchBroken => Err(ExecError::Unreachable),
