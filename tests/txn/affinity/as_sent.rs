@@ -139,6 +139,7 @@ fn a_script_that_scans_its_key_in_a_transaction_needs_no_copy() {
         client.must_queue(&["INCR", &counter]);
         client.must_reply("EXEC", Reply::array([1, 1]));
     }
+    assert_eq!(shards.servers()[shards.shard_of("h")].calls("hscan"), 2);
 }
 
 #[test]
