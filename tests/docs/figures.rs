@@ -9,10 +9,11 @@ fn its_headline_is_of_one_run() {
     let record = Record::read("one-connection");
     let seconds = record.0["settings"]["seconds"].as_f64().unwrap();
     assert!(seconds >= 2.0, "rounds of {seconds} s are too short for the headline");
-    let titles = ["GET", "SET", "script of one key", "MGET on three shards", "transfer in MULTI"];
-    let rows = titles.map(|title| line(title, ["direct", "twemproxy", "all"].map(|column| record.thousands(title, false, column))));
-    let intro = "Thousands of requests per second from 48 clients that wait for each reply:";
-    let rates = table(intro, &line("", ["One Redis", "twemproxy", "weft"]), rows);
+    let titles =
+        ["GET", "SET", "script of one key", "MGET on three shards", "transfer in MULTI", "GET, pipelines of 16", "SET, pipelines of 16"];
+    let rows = titles.map(|title| line(title, ["direct", "twemproxy", "all", "none"].map(|column| record.thousands(title, false, column))));
+    let intro = "Thousands of requests per second from 48 clients:";
+    let rates = table(intro, &line("", ["One Redis", "twemproxy", "weft", "weft with `pipeline_order: none`"]), rows);
     must_show("headline", &format!("{rates}\n{}, by `make bench ARGS=one-connection`.\n", record.measured()));
 }
 
@@ -77,6 +78,19 @@ fn its_rates_of_one_connection_are_those_on_record() {
     let rows = titles.map(|title| line(title, columns.map(|column| record.thousands(title, true, column))));
     let head = line("thousands per second", ["one server", "twemproxy", "Envoy", "`all`, the default", "`none`"]);
     must_show("one connection", &table(&record.origin("bench ARGS='one-connection "), &head, rows));
+}
+
+#[test]
+fn its_prices_of_order_are_those_on_record() {
+    let record = Record::read("order");
+    let rows = record.rows().map(|row| {
+        let base = row["base"].as_str().map_or_else(|| number(None), str::to_owned);
+        let [ratio, p50, p99] =
+            ["/ratio/median", "/p50_trips", "/p99_trips"].map(|figure| number(row.pointer(figure).and_then(Value::as_f64)));
+        line(row["title"].as_str().unwrap(), [base, ratio, p50, p99])
+    });
+    let head = line("", ["Base", "Rate ÷ the base's", "p50 in round trips", "p99"]);
+    must_show("order", &table(&record.origin("bench ARGS='order "), &head, rows));
 }
 
 #[test]
