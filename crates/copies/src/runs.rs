@@ -62,9 +62,9 @@ impl Computations {
             let is_over = |last: &Worked| !last.was_stopped() || last.has_guessed();
             let is_final = |last: &Worked| !is_stale && last.hints == review.hints && is_over(last);
             // Without a new run, the search has confirmed the guesses.
-            let has_all_keys = |last: &Worked| runs == 0 || !last.has_guessed();
-            if is_current && last.as_ref().is_some_and(|last| is_final(last) && has_all_keys(last)) {
-                is_current = !search.time.renew_at_end(job.commands);
+            let has_all_keys = is_current && last.as_ref().is_some_and(|last| is_final(last) && (runs == 0 || !last.has_guessed()));
+            if has_all_keys && search.time.renew_at_end(job.commands) {
+                is_current = false;
             }
             if let Some(worked) = last.take_if(|last| is_current && is_final(last)) {
                 if review.has_partial_copies {
@@ -122,16 +122,7 @@ impl Computations {
                 round => round,
             }?;
             if let Some((_, error)) = worked.refused.first() {
-                // The compute shard cannot read these values. They may come as commands, or another participant may be the compute shard.
-                let spelt = worked.refused.iter().filter(|(index, _)| !replace(&mut search.wants.of_mut(&items[*index]).as_commands, true));
-                if spelt.count() == 0 {
-                    return if job.tries + 1 < compute_shard::places(items).len() {
-                        Err(Setback::Again)
-                    } else {
-                        Err(trial::refusal(error).into())
-                    };
-                }
-                self.shards.counts.count(Counter::CopiedByCommands);
+                self.ask_for_commands(&worked, error, job, items, &mut search.wants)?;
                 continue;
             }
             if worked.has_missed_watched(items) {
@@ -148,6 +139,18 @@ impl Computations {
             sure = first.filter(|_| !has_partial_copies).map_or(sure, |(index, _)| index + 1);
             (last, is_current) = (Some(worked), true);
         }
+    }
+
+    /// The compute shard has refused values of `items` in `worked`, the first with `error`. So the next fetch brings them as commands. If
+    /// they have come as such, another participant may be the compute shard.
+    fn ask_for_commands(&self, worked: &Worked, error: &Bytes, job: Job<'_>, items: &[Item], wants: &mut Wants) -> Round<()> {
+        let spelt = worked.refused.iter().filter(|(index, _)| !replace(&mut wants.of_mut(&items[*index]).as_commands, true));
+        if spelt.count() == 0 {
+            let has_other_place = job.tries + 1 < compute_shard::places(items).len();
+            return Err(if has_other_place { Setback::Again } else { trial::refusal(error).into() });
+        }
+        self.shards.counts.count(Counter::CopiedByCommands);
+        Ok(())
     }
 
     /// Takes the memory for computing `steps` on copies of these `sizes`. If there is none now, the next round waits for it.
