@@ -28,6 +28,8 @@ impl Meter {
     pub(super) fn start(mode: Mode, program: PathBuf) -> Self {
         let shards = Shards::start(mode, Flavor::main(), SHARDS);
         let setup = Weft::setup(&shards).of(program).believing_its_map().set("workers", 1).set("transactions.lease_ms", 60_000);
+        // The defaults differ, and `make bench` measures the price of that.
+        let setup = setup.set("pipeline_order", "all");
         // Otherwise earlier samples would decide whether a command checks the lock set.
         let weft = setup.env("WEFT_WAYS", "gate=on").start();
         set_up(weft.client());
