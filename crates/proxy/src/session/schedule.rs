@@ -40,6 +40,7 @@ use weft_routing::order::route::Obstacle;
 use weft_routing::plan::{Pending, Plan};
 
 use self::job::Job;
+pub(super) use self::job::REQUEST_BYTES_MAX;
 pub(super) use self::planned::key_id;
 pub(super) use self::rounds::ExclusiveRetry;
 use self::rounds::Schedule;
@@ -175,9 +176,6 @@ fn answer_ahead(client: &Client, plan: &Plan) -> Option<Plan> {
     }
     Some(Plan::Reply(out.into()))
 }
-
-/// A larger request fills its round trips by itself.
-pub(super) const REQUEST_BYTES_MAX: usize = 64 * 1024;
 
 /// While the jobs of a connection weigh more, its next request waits.
 const WEIGHT_MAX: usize = 1024 * 1024;

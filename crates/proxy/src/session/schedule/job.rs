@@ -17,7 +17,6 @@ use weft_txn::chain::Link;
 pub(super) use weft_txn::hold::shared::Replies;
 use weft_txn::{Condition, ExecError};
 
-use super::REQUEST_BYTES_MAX;
 use super::load::Counted;
 use super::planned::Planned;
 use crate::blocking::wake::{Effect, Writer};
@@ -277,6 +276,7 @@ fn pace_key(plans: &[Plan]) -> Option<Kind> {
 
 /// A larger request fills its round trips by itself.
 const KEYS_MAX: usize = 128;
+pub(in crate::session) const REQUEST_BYTES_MAX: usize = 64 * 1024;
 
 /// A job, or a key that is routed and locked.
 const KEY_BYTES: usize = 768;
