@@ -563,6 +563,11 @@ fn large_values_and_many_writes_have_the_events_of_one_server() {
 
 #[test]
 fn writes_find_a_key_that_has_expired_since_their_script_has_read_it() {
+    must_find_expired_keys(false);
+    must_find_expired_keys(true);
+}
+
+fn must_find_expired_keys(is_cross_shard: bool) {
     let shards = Shards::fixed_with(Flavor::main(), 2, &EVENTS);
     let server = &shards.servers()[shards.shard_of("{t}")];
     let wire = FaultProxy::start(server.address());
@@ -571,9 +576,12 @@ fn writes_find_a_key_that_has_expired_since_their_script_has_read_it() {
     for key in ["{t}kept", "{t}prolonged", "{t}moved"] {
         side.client.must_ok(&["SET", key, "5", "EXAT", "9000000000"]);
     }
-    wire.set(Way::Requests, Script::Commit.head()[1], Fault::Hold);
+    // One shard commits in a MULTI that watches its locks.
+    wire.set(Way::Requests, if is_cross_shard { Script::Commit.head()[1] } else { "WATCH" }, Fault::Hold);
     let commands = ["INCR {t}kept", "INCR {t}prolonged", "EXPIRE {t}prolonged 1000", "PEXPIRETIME {t}prolonged", "RENAME {t}moved {t}new"];
-    side.send(&[("t", commands.map(str::to_owned).to_vec())]);
+    let far = shards.key_on(1 - shards.shard_of("{t}"), "far");
+    let calls = [("t", commands.map(str::to_owned).to_vec()), (&far, vec![format!("INCR {{{far}}}n")])];
+    side.send(&calls[..if is_cross_shard { 2 } else { 1 }]);
     wire.must_spring();
     for key in ["{t}kept", "{t}prolonged", "{t}moved"] {
         direct.must_int(&["PEXPIRE", key, "1"], 1);
@@ -632,7 +640,7 @@ fn writes_find_a_field_that_has_expired_since_their_script_has_read_it() {
     let weft = Weft::setup(&shards).through(&wire, server).start();
     let (mut side, mut direct) = (Side::new(weft.client(), server.client()), server.client());
     side.client.must_int("HSETEX {t}h EXAT 9000000000 FIELDS 3 kept 5 prolonged 5 unused 5", 1);
-    wire.set(Way::Requests, Script::Commit.head()[1], Fault::Hold);
+    wire.set(Way::Requests, "WATCH", Fault::Hold);
     let commands = ["HINCRBY {t}h kept 1", "HEXPIRE {t}h 10 NX FIELDS 1 kept", "HEXPIREAT {t}h 9000000001 GT FIELDS 1 prolonged"];
     side.send(&[("t", commands.map(str::to_owned).to_vec())]);
     wire.must_spring();
