@@ -36,22 +36,12 @@ struct Accepted {
 }
 
 const ACCEPTED: &[Accepted] = &[
-    Accepted {
-        kinds: &["BL", "BR", "BZ"],
-        bounds: &[("commands", 1), ("bytes", 160), ("hits", 1)],
-        reason: "a script checks the deadline of a pop",
-    },
+    Accepted { kinds: &["BL", "BR", "BZ"], bounds: &[("commands", 1), ("bytes", 160)], reason: "a script checks the deadline of a pop" },
     Accepted {
         kinds: &["EVAL", "literal script", "any script"],
         bounds: &[("two-phase", 1)],
         reason: "a script of one shard counts as two-phase if it shares the commit of a group",
     },
-    Accepted {
-        kinds: &["ScriptWithMessage"],
-        bounds: &[("round trips", 9), ("commands", 45), ("bytes", 12_000), ("hits", 10), ("misses", 10)],
-        reason: "a script that returns the number of receivers runs on copies, and asks all shards",
-    },
-    Accepted { kinds: &["HSCAN", "SSCAN", "ZSCAN"], bounds: &[("round trips", 1)], reason: "a scan runs alone, to check its cursor" },
 ];
 
 /// How many requests a sample has, and how many of its keys share a hash tag.
