@@ -561,6 +561,9 @@ fn large_values_and_many_writes_have_the_events_of_one_server() {
     }
 }
 
+/// How the commit at one shard begins. A connection for plain writes may send a WATCH of the lock set before that.
+const WATCH_OF_LOCKS: &str = "WATCH\r\n$12\r\n__weft:x:{t}\r\n";
+
 #[test]
 fn writes_find_a_key_that_has_expired_since_their_script_has_read_it() {
     must_find_expired_keys(false);
@@ -576,8 +579,7 @@ fn must_find_expired_keys(is_cross_shard: bool) {
     for key in ["{t}kept", "{t}prolonged", "{t}moved"] {
         side.client.must_ok(&["SET", key, "5", "EXAT", "9000000000"]);
     }
-    // One shard commits in a MULTI that watches its locks.
-    wire.set(Way::Requests, if is_cross_shard { Script::Commit.head()[1] } else { "WATCH" }, Fault::Hold);
+    wire.set(Way::Requests, if is_cross_shard { Script::Commit.head()[1] } else { WATCH_OF_LOCKS }, Fault::Hold);
     let commands = ["INCR {t}kept", "INCR {t}prolonged", "EXPIRE {t}prolonged 1000", "PEXPIRETIME {t}prolonged", "RENAME {t}moved {t}new"];
     let far = shards.key_on(1 - shards.shard_of("{t}"), "far");
     let calls = [("t", commands.map(str::to_owned).to_vec()), (&far, vec![format!("INCR {{{far}}}n")])];
@@ -588,7 +590,9 @@ fn must_find_expired_keys(is_cross_shard: bool) {
     }
     eventually(PATIENCE, "the keys expire", || direct.call("EXISTS {t}kept {t}prolonged {t}moved") == 0.into());
     wire.release();
-    let expiry = side.client.receive().items().unwrap()[1].items().unwrap()[3].clone();
+    let replies = side.client.receive().items().unwrap()[1].items().unwrap().to_vec();
+    assert_eq!(replies[0], 6.into(), "the script has read its keys before they expired");
+    let expiry = replies[3].clone();
     side.client.must_reply("MGET {t}kept {t}prolonged {t}moved {t}new", Reply::array(["6".into(), "6".into(), Reply::Nil, "5".into()]));
     side.client.must_reply("PEXPIRETIME {t}prolonged", expiry);
     for key in ["{t}kept", "{t}new"] {
@@ -640,7 +644,7 @@ fn writes_find_a_field_that_has_expired_since_their_script_has_read_it() {
     let weft = Weft::setup(&shards).through(&wire, server).start();
     let (mut side, mut direct) = (Side::new(weft.client(), server.client()), server.client());
     side.client.must_int("HSETEX {t}h EXAT 9000000000 FIELDS 3 kept 5 prolonged 5 unused 5", 1);
-    wire.set(Way::Requests, "WATCH", Fault::Hold);
+    wire.set(Way::Requests, WATCH_OF_LOCKS, Fault::Hold);
     let commands = ["HINCRBY {t}h kept 1", "HEXPIRE {t}h 10 NX FIELDS 1 kept", "HEXPIREAT {t}h 9000000001 GT FIELDS 1 prolonged"];
     side.send(&[("t", commands.map(str::to_owned).to_vec())]);
     wire.must_spring();
