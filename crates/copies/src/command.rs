@@ -12,6 +12,7 @@ use weft_routing::route::{self, Place, Routed};
 use weft_scripts::Script;
 use weft_scripts::plan::{Call, CopiesPlan};
 use weft_scripts::sandbox::{Caller, Sandbox, SandboxedScript};
+use weft_txn::protocol::lua_text::keys_of;
 
 use crate::copy::image::Name;
 use crate::profile::Profile;
@@ -103,6 +104,11 @@ impl CrossShardCommand {
     /// Whether it is a user's script.
     pub fn is_script(&self) -> bool {
         self.spec.handling == Handling::Script
+    }
+
+    /// Whether it calls a script with a number of keys that a server accepts.
+    pub fn is_valid_call(&self) -> bool {
+        self.is_script() && keys_of(&self.request).is_some()
     }
 
     /// How many of its keys, the first ones, its client has named.

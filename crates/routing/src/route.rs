@@ -277,7 +277,7 @@ pub(crate) fn place_of(map: &SlotMap, db: u32, request: &Request, key: &KeyRef) 
 pub fn anywhere(map: &SlotMap, spec: &'static CommandSpec, request: Request) -> Option<Routed> {
     let request = match map.mode() {
         Mode::Static => request,
-        Mode::Cluster => command::without_keys(spec, &request),
+        Mode::Cluster => command::without_keys(spec, &request, b""),
     };
     Some(Routed::new(spec, request, Place::of(map, 0, b"")?, Keys::new()))
 }

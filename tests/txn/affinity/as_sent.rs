@@ -1,6 +1,6 @@
 //! A transaction that runs on copies for its scripts copies only what they use, and makes no shard evict keys for that.
 
-use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Shards, Way, Weft, eventually};
+use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Server, Shards, Way, Weft, eventually};
 
 /// A function never has a proof. This one calls its arguments.
 const LIBRARY: &str = "#!lua name=lib\nredis.register_function('run', function(keys, words) return redis.call(unpack(words)) end)";
@@ -56,6 +56,34 @@ fn a_script_sees_the_plain_commands_whose_keys_it_turns_out_to_use() {
         let refused = exec(&mut client, &["INCR {t}c", "FCALL run 1 {t} FLUSHALL"]);
         assert!(matches!(&refused, Reply::Error(text) if text.starts_with("CROSSSLOT ")), "{refused:?}");
         client.must_bulk("GET {t}c", "1");
+    }
+}
+
+#[test]
+fn a_command_with_an_invalid_number_of_keys_gets_the_error_of_a_server_and_writes_nothing() {
+    const WRITE: &str = "return redis.call('INCR', '{t}a')";
+    for (mode, count) in [(Mode::Static, 1), (Mode::Static, 2), (Mode::Cluster, 2)] {
+        let shards = Shards::start(mode, Flavor::main(), count);
+        let (weft, plain) = (Weft::start(&shards), Server::start(Flavor::main(), &[]));
+        let mut clients = [client_of(&weft), plain.client()];
+        clients[1].must_bulk(&["FUNCTION", "LOAD", LIBRARY], "lib");
+        let [digest, _] = clients.each_mut().map(|client| client.call(&["SCRIPT", "LOAD", WRITE]).text().unwrap());
+        for number in ["3", "-1", "x", "", "+0", "00", "-0", "+1", "01", "4294967297"] {
+            for head in [["EVAL", WRITE], ["EVALSHA", &digest], ["FCALL", "run"], ["ZUNIONSTORE", "{t}a"]] {
+                let call = [head[0], head[1], number, "INCR", "{t}a"];
+                let [through_weft, expected] = clients.each_mut().map(|client| {
+                    let mut replies = vec![client.call(&call)];
+                    for neighbour in ["PING", "INCR {t}b", "INCR far", "RENAME a b", "FCALL run 1 {t}b INCR {t}b"] {
+                        client.must_ok("MULTI");
+                        client.must_queue(neighbour);
+                        client.must_queue(&call);
+                        replies.push(client.call("EXEC"));
+                    }
+                    (replies, client.call("GET {t}a"))
+                });
+                assert_eq!(through_weft, expected, "{mode:?} of {count}: {call:?}");
+            }
+        }
     }
 }
 

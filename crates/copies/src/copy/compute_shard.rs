@@ -26,7 +26,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use memchr::memmem;
-use weft_redis::command::{Flags, Handling, KeyRef, Touch, ValueType, may_wait, with_least_wait};
+use weft_redis::command::{Flags, Handling, KeyRef, Touch, ValueType, may_wait, with_least_wait, without_keys};
 use weft_redis::dump;
 use weft_redis::resp::{EXEC, MULTI, Proto, ReplyWriter, Request, ServerError, Value, elements, is_error, parse_number};
 use weft_routing::route::Place;
@@ -444,7 +444,9 @@ impl<'a> Script<'a> {
             (Handling::Script, Some(script)) => {
                 sandboxed::request(command, script, self.setting(index), self.terms(index), self.recipient())
             }
-            (Handling::Script, None) => sandboxed::unknown(command, |key| self.name(key)),
+            (Handling::Script, None) if command.is_valid_call() => sandboxed::unknown(command, |key| self.name(key)),
+            // The server may refuse the way in which it names its keys, but a cluster checks their slot first.
+            _ if command.keys.is_empty() => without_keys(command.spec, &command.request, &self.name(b"")),
             _ => {
                 let mut args: Vec<Bytes> = (0..command.request.argc()).map(|index| command.request.arg_bytes(index)).collect();
                 // MOVE names one argument twice.

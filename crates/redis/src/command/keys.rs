@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 
 use super::spec::{BeginSearch, CommandSpec, FindKeys, Flags, KeyFlags, KeySpec};
 use super::{conditions, special};
-use crate::resp::{Request, is_option};
+use crate::resp::{Request, is_option, parse_integer};
 
 /// The keys of a request, in the order of its key specs.
 pub type Keys = SmallVec<KeyRef, 4>;
@@ -92,8 +92,8 @@ pub fn keys(spec: &CommandSpec, request: &Request, keys: &mut Keys) -> Result<()
 }
 
 /// A copy of `request` without its keys, for a request whose command refuses the way in which it names them. Each word that a server may
-/// still take for a key becomes an empty name. The nodes of a cluster locate the keys before they check the arguments, and read `1.0` as 1.
-pub fn without_keys(spec: &CommandSpec, request: &Request) -> Request {
+/// still take for a key becomes `name`. The nodes of a cluster locate the keys before they check the arguments, and read `1.0` as 1.
+pub fn without_keys(spec: &CommandSpec, request: &Request, name: &[u8]) -> Request {
     let mut args: Vec<&[u8]> = request.args_from(0).collect();
     for key_spec in spec.keys.iter().filter(|key_spec| key_spec.is_key()) {
         let (Some(begin), FindKeys::KeyNum { index, first, step }) = (begin(key_spec.begin, request), key_spec.find) else {
@@ -101,12 +101,12 @@ pub fn without_keys(spec: &CommandSpec, request: &Request) -> Request {
             if let (BeginSearch::Index(index), FindKeys::Range { last_key: 0, .. }) = (key_spec.begin, key_spec.find)
                 && let Some(arg) = args.get_mut(usize::from(index))
             {
-                *arg = b"";
+                *arg = name;
             }
             continue;
         };
         let count = request.args_from(begin + usize::from(index)).next().map_or(0, leading_number);
-        args.iter_mut().skip(begin + usize::from(first)).step_by(usize::from(step).max(1)).take(count).for_each(|arg| *arg = b"");
+        args.iter_mut().skip(begin + usize::from(first)).step_by(usize::from(step).max(1)).take(count).for_each(|arg| *arg = name);
     }
     Request::new(&args)
 }
@@ -203,18 +203,8 @@ fn number_of_keys(request: &Request, index: usize) -> Result<usize, KeyError> {
     if index >= request.argc() {
         return Err(KeyError::OutOfRange);
     }
-    let count = integer(request.arg(index)).ok_or(KeyError::NotAnInteger)?;
+    let count = parse_integer(request.arg(index)).ok_or(KeyError::NotAnInteger)?;
     usize::try_from(count).ok().filter(|&count| count < request.argc()).ok_or(KeyError::OutOfRange)
-}
-
-/// A decimal number written as Redis writes it (`string2ll`): no plus sign, no spaces, no leading zeros.
-pub(super) fn integer(text: &[u8]) -> Option<i64> {
-    let digits = text.strip_prefix(b"-").unwrap_or(text);
-    match digits {
-        [b'0'] => (text.len() == 1).then_some(0),
-        [b'1'..=b'9', ..] => std::str::from_utf8(text).ok()?.parse().ok(),
-        _ => None,
-    }
 }
 
 #[cfg(test)]
@@ -274,7 +264,7 @@ mod tests {
     fn what_a_server_may_take_for_a_key_is_taken_out() {
         let without = |line: &str| {
             let request = Request::new(&line.split(' ').collect::<Vec<_>>());
-            let request = without_keys(lookup(&request).unwrap(), &request);
+            let request = without_keys(lookup(&request).unwrap(), &request, b"");
             request.args_from(0).map(|arg| std::str::from_utf8(arg).unwrap().to_owned()).collect::<Vec<_>>().join(" ")
         };
         assert_eq!(without("zunion 1.0 k"), "zunion 1.0 ");

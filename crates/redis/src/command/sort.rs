@@ -18,9 +18,8 @@ use std::collections::HashMap;
 use bytes::{Bytes, BytesMut};
 use memchr::{memchr, memmem};
 
-use super::keys::integer;
 use super::spec::CommandSpec;
-use crate::resp::{Request, Value, c_string, error_reply, is_option};
+use crate::resp::{Request, Value, c_string, error_reply, is_option, parse_integer};
 use crate::slot::{self, Slot};
 
 /// A parsed request.
@@ -113,7 +112,7 @@ impl Sort {
                     1
                 }
                 () if word("LIMIT") && values >= 2 => {
-                    let number = |at| integer(request.arg(at)).ok_or(error_reply::NOT_AN_INTEGER);
+                    let number = |at| parse_integer(request.arg(at)).ok_or(error_reply::NOT_AN_INTEGER);
                     sort.limit = Some((number(index + 1)?, number(index + 2)?));
                     3
                 }

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use memchr::memmem;
-use weft_redis::resp::Request;
+use weft_redis::resp::{Request, parse_integer};
 
-/// The number of keys that `call`, an EVAL, EVALSHA or FCALL, declares; `None` if it has fewer arguments.
+/// The number of keys that `call`, an EVAL, EVALSHA or FCALL, declares. `None` if a server would refuse that number, and run nothing.
 pub fn keys_of(call: &Request) -> Option<usize> {
-    let count: usize = std::str::from_utf8(call.arg(2)).ok()?.parse().ok()?;
+    let count = usize::try_from(parse_integer(call.arg(2))?).ok()?;
     (count <= call.argc().saturating_sub(ARGUMENTS)).then_some(count)
 }
 

@@ -90,6 +90,9 @@ impl Services {
 
     /// Finds the script that `command` calls, and what that needs of which keys. Returns whether it is a call that may join a group.
     async fn prepare(&self, command: &mut CrossShardCommand, executor: &Executor) -> Result<bool, ExecError> {
+        if !command.is_valid_call() {
+            return Ok(false);
+        }
         let cache = &self.scripts.cache;
         let shard = command.keys.first().map(|(_, place)| place.shard);
         let Some(mut script) = self.scripts.find(command.spec, &command.request, shard).await? else { return Ok(false) };
