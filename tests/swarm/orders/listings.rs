@@ -30,13 +30,17 @@ pub(super) fn check(record: &Record, known: &Circumstances<'_>, stage: &Stage<'_
     for request in record.plays.iter().flat_map(|(_, requests)| requests) {
         let when = format!("from {:.3?} to {:.3?}, through weft {}", request.invoked, request.completed, request.weft_index);
         match (&request.what, &request.reply) {
-            (What::List { .. }, Some(Reply::Array(names))) => {
+            (What::List { is_scan }, Some(Reply::Array(names))) => {
                 if let Some(own) = names.iter().filter_map(Reply::text).find(|name| name.starts_with("__weft:")) {
                     return wrong("a listing shows a key of weft's", format!("{own}, {when}"));
                 }
                 let is_missed = |key: &&&Vec<u8>| !names.contains(&Reply::Bulk(key.to_vec()));
                 if let Some(key) = staying.iter().find(is_missed) {
-                    return wrong("a listing misses a key", format!("{} of slot {}, {when}", key.escape_ascii(), Slot::of(key)));
+                    let listing = if *is_scan { "SCAN" } else { "KEYS" };
+                    let missed = Vec::from_iter(staying.iter().filter(is_missed).map(|key| Slot::of(key).to_string()));
+                    let now = Actor::insist(stage, &[vec![b"GET", &key[..]]])?;
+                    let evidence = format!("{listing} lacks keys of the slots {missed:?}, {when}; {} is {now:?} now", key.escape_ascii());
+                    return wrong("a listing misses a key", evidence);
                 }
             }
             (What::Count, Some(Reply::Integer(count))) if *count < staying.len() as i64 && counts_exactly => {
