@@ -188,6 +188,35 @@ fn what_clients_have_begun_before_goes_on_afterwards() {
     assert_eq!(scan_on(&mut client, page).len(), FILLED);
 }
 
+#[test]
+fn a_scan_misses_no_key_when_a_shard_joins_that_has_no_slots_yet() {
+    // Read as a cursor of four shards, one of three skips ahead.
+    let (shards, new) = (Shards::fixed(Flavor::main(), 3), Server::start(Flavor::main(), &[]));
+    let weft = Weft::start(&shards);
+    let mut client = weft.client();
+    fill(&mut client);
+    // Once keys have moved, a cursor has its shard and its position in one number.
+    must_reshard(&weft, "--weights s0=2");
+    let mut pages = vec![client.call("SCAN 0 MATCH k:* COUNT 20")];
+    while let Some(cursor) = pages.last().unwrap().items().unwrap()[0].text().filter(|cursor| cursor != "0") {
+        pages.push(client.call(&format!("SCAN {cursor} MATCH k:* COUNT 20")));
+    }
+    let switches = || layout_at(&shards.servers()[0]).unwrap().switches;
+    let before = switches();
+
+    let _reshard = begin(weft.folder(), &format!("{} --rate 1", add(&new)));
+    eventually(PATIENCE, "weft uses the new shard", || {
+        client.call("INFO weft").text().unwrap().contains("\nshards:4\r") && client.call("KEYS none").items().is_some()
+    });
+
+    let mut seen = BTreeSet::new();
+    for page in pages {
+        seen.extend(page.items().unwrap()[1].items().unwrap().iter().filter_map(Reply::text));
+        assert_eq!(scan_on(&mut client, page).union(&seen).count(), FILLED);
+    }
+    assert_eq!(switches(), before);
+}
+
 /// The keys of `page` and of all pages after it.
 pub(crate) fn scan_on(client: &mut Client, mut page: Reply) -> BTreeSet<String> {
     let mut keys = BTreeSet::new();

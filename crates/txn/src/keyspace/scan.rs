@@ -208,13 +208,15 @@ impl Scan<'_> {
     fn checksum(&self) -> u64 {
         let moves = self.map.moves();
         let order = self.map.scan_order();
+        // A cursor is read by the number of shards. A static shard joins without a switch, and has no part in the order's digests.
+        let count = self.map.ids().len();
         let run = if self.spot.position == 0 { "" } else { &self.run };
         match self.spot.route {
             _ if self.is_by_slot() => digest("slots"),
             Route::Steady if self.laps(Route::Steady) > 1 => digest(&format!("laps {} {run}", moves.reshard)),
             // The slots behind an endpoint cannot be listed.
-            Route::Steady => digest(&format!("shards {} {} {run}", order.digest, moves.switches)),
-            Route::First | Route::Second => digest(&format!("shards {} {} {run}", order.slots_digest, moves.switches)),
+            Route::Steady => digest(&format!("{count} shards {} {} {run}", order.digest, moves.switches)),
+            Route::First | Route::Second => digest(&format!("{count} shards {} {} {run}", order.slots_digest, moves.switches)),
         }
     }
 
