@@ -39,8 +39,13 @@ const BATCHES: [&str; 9] =
 /// How many clients send how many requests each, and how many of these in one write.
 const LOADS: [(usize, usize, usize); 4] = [(1, 12, 1), (1, 48, usize::MAX), (12, 4, 1), (4, 16, usize::MAX)];
 
-/// For each setting of `pipeline_order`.
+/// Each *pass* has so many rounds, and one of these values of `pipeline_order`.
 const ROUNDS: usize = 40;
+const ORDERS: [&str; 2] = ["all", "none"];
+
+/// Whether the requests of several clients meet in a batch also depends on when the shards answer. So further passes with new requests
+/// follow while some batch is untested. A difference in any of them fails the test.
+const PASSES_MAX: usize = 6;
 
 fn must_agree(mode: Mode, own_batches: &[&str]) {
     let seed = std::env::var("WEFT_SEED").map_or(1, |seed| seed.parse().unwrap());
@@ -54,13 +59,16 @@ fn must_agree(mode: Mode, own_batches: &[&str]) {
     let mut unreached = [&BATCHES, own_batches].concat();
     let mut differences = Vec::new();
 
-    for order in ["all", "none"] {
+    for (pass, order) in ORDERS.into_iter().cycle().take(PASSES_MAX).enumerate() {
+        if pass >= ORDERS.len() && unreached.is_empty() {
+            break;
+        }
         let [mut off, mut on] = ["off", "on"].map(|switch| start(&shards, order, switch));
         for (round, (clients, length, depth)) in LOADS.into_iter().cycle().take(ROUNDS).enumerate() {
             let has_conditions = rng.u8(..3) == 0;
             let world = World::named(seed, &format!("{features}{}", if has_conditions { ",Conditions" } else { "" }));
             let sessions = Session::draw(&world, &shared_keys(&world, &mut rng), clients, length, round / LOADS.len(), &mut rng);
-            let context = format!("WEFT_SEED={seed}, order {order}, round {round}");
+            let context = format!("WEFT_SEED={seed}, pass {pass}, order {order}, round {round}");
             println!("{context}");
             let locking = (rng.u8(..4) == 0).then_some(&shards);
 
