@@ -1,7 +1,8 @@
 //! The progress of a SCAN over all shards, for clients and for scripts.
 //!
 //! **Guarantee:** a scan finds every key that exists from its start to its end, through any weft, whatever moves or fails over meanwhile.
-//! The exceptions are a collision of the cursor's checksum, and a cursor of version 0.7.0, which does not tell of a failover.
+//! The exceptions are a collision of the cursor's checksum, and a cursor of version 0.7.0, which does not tell of a failover. If a
+//! script has it, it does not tell of a static shard that joins either.
 //!
 //! A scan visits one shard after the other, with their own cursors. That is right only while each key stays at its shard. And a server's
 //! cursor is a position in a hash table whose seed changes with each start. So weft's cursor has a checksum of the placement and of the
